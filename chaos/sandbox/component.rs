@@ -247,7 +247,7 @@ fn flags(program: &str, layout: &Layout, host: &Host) -> Vec<String> {
     let component = component.expect("the table has every program that is ours");
     let cluster =
         host_config::components::Cluster { joined: host.joined_marker().exists(), ..layout.cluster() };
-    (component.flags)(&cluster, &host.to_config())
+    machine::inventory::flags(component, &cluster, &host.to_config())
 }
 
 #[cfg(test)]

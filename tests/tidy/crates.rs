@@ -132,7 +132,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     // The start of components.
     ("src/control/launch", &["apiserver", "client", "controllers", "etcd", "platform", "raft", "scheduler"]),
-    ("src/host/dev", &["pki", "client", "host-config", "meta", "platform", "serve"]),
+    ("src/host/dev", &["pki", "client", "host-config", "machine", "meta", "platform", "serve"]),
     // Harnesses.
     ("chaos/sandbox", &["host-base", "host-config", "machine", "process"]),
     ("chaos/guarantees", &[]),

@@ -4,6 +4,7 @@
 
 mod crates;
 mod files;
+mod hosts;
 mod modules;
 mod programs;
 mod releases;

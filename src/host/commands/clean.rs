@@ -20,7 +20,6 @@ use host_base::{
 };
 use host_config::{
     components::{API_PORT, Host, url},
-    kubelet,
     options::Options,
     paths::{
         BUILT_IN_IMAGES_DIR, CONFIG, FLAGS, FORMER_CLUSTER_FILE, HOST_JSON, HostPaths, KUBEADM_COPY_DIR,
@@ -34,6 +33,7 @@ use machine::{
     cni,
     converge::{self, Goal, Stage},
     durable, firewall,
+    inventory::kubelet_settings,
     records::{
         journal::Entry,
         leaving::{Departure, Leaving},
@@ -307,7 +307,11 @@ fn plan(host: &Host, mounts: Mounts, failures: &mut Failures) -> Result<(Cleanup
 
 /// The folder of the pods' logs, according to the kubelet's configuration.
 fn pod_logs(host: &Host) -> PathBuf {
-    kubelet::read(host).get("podLogsDir").and_then(|folder| folder.as_str()).unwrap_or("/var/log/pods").into()
+    kubelet_settings(host)
+        .get("podLogsDir")
+        .and_then(|folder| folder.as_str())
+        .unwrap_or("/var/log/pods")
+        .into()
 }
 
 /// Sets aside or deletes the host's files. Returns notes on what stays, and what was set aside.

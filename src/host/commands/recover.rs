@@ -25,7 +25,7 @@ use host_config::{
     setup::Setup,
 };
 use machine::{
-    converge, durable,
+    converge, durable, inventory,
     records::{recovering::Recovering, setup},
     set_aside::SetAside,
     sources, store_folder,
@@ -275,7 +275,7 @@ impl RecoveryProcess {
         let program = std::env::current_exe().map_err(Error::file("find", "this program"))?;
         let store =
             COMPONENTS.iter().find(|component| component.program == "store").expect("COMPONENTS has it");
-        let words = (store.flags)(&setup.cluster, &setup.host);
+        let words = inventory::flags(store, &setup.cluster, &setup.host);
         // The store must not outlive this command if that is killed: it would block the next run.
         let is_tied = exec::is_installed("setpriv");
         let mut command = Command::new(if is_tied { Path::new("setpriv") } else { &program });

@@ -203,7 +203,7 @@ fn configure(address: IpAddr) -> Result<()> {
 }
 
 fn stop(setup: &Setup) -> Result<()> {
-    let balancer = balancer::units(setup).into_iter().map(|(name, _)| name);
+    let balancer = balancer::unit_names(setup).iter().copied();
     let units: Vec<&str> = Unit::of(&setup.host).iter().map(|unit| unit.name()).chain(balancer).collect();
     exec::systemctl(&[&["stop"], &units[..]].concat()).map(drop)
 }

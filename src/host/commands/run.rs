@@ -109,7 +109,8 @@ pub(crate) fn run(flags: &RunFlags, handle: &Handle) -> Result<Infallible> {
 fn close_pod_network(setup: &Setup) -> Result<Infallible> {
     let options = check::valid_options(setup);
     let proxy = COMPONENTS.iter().filter(|one| one.program == "kube-proxy");
-    let words = proxy.flat_map(|one| command_line::build(one, setup, &options, &Facts::default()));
+    let facts = Facts::read(setup, &options, false);
+    let words = proxy.flat_map(|one| command_line::build(one, setup, &options, &facts));
     let program = std::env::current_exe().map_err(Error::file("find", "this program"))?;
     let source = Command::new(&program).args(words).arg("--close-and-exit").exec();
     Err(process::Error::start(program.as_os_str())(source).into())

@@ -40,7 +40,10 @@ use crate::{
     config::{self, ApplyFlags, ConfigCommand},
     init::{self, InitFlags},
     join::{self, JoinFlags},
-    launch::{repetition, request::Request},
+    launch::{
+        repetition,
+        request::{Request, address_among_masters},
+    },
     status,
 };
 
@@ -151,7 +154,7 @@ impl Wish {
             return wrong("setup lists an address twice: name each master or witness once");
         }
         let (secret, of_masters) = join_secret::parse(given.secret.as_deref().unwrap_or_default())?;
-        let own = given.own_address();
+        let own = address_among_masters(given);
         let master = match (of_masters, own) {
             (Some(secret), Some(own)) => Some((Founders { secret, addresses }, own)),
             (None, None) => None,

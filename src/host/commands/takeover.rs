@@ -29,7 +29,7 @@ use host_config::{
     setup::Setup,
 };
 use machine::{
-    converge, durable,
+    converge, durable, inventory,
     keys::{self, sign_kubelets_with_cluster_ca},
     preflight,
     records::{
@@ -315,7 +315,7 @@ impl Takeover<'_> {
         ] {
             let components = COMPONENTS.iter().filter(|one| one.program == program);
             let ours: Vec<String> =
-                components.flat_map(|one| (one.flags)(&setup.cluster, &setup.host)).collect();
+                components.flat_map(|one| inventory::flags(one, &setup.cluster, &setup.host)).collect();
             if let Some(inherited) = setup.cluster.settings.inherited_flags.get_mut(program) {
                 *inherited = abilities.supported(program, &ours, std::mem::take(inherited), report);
             }

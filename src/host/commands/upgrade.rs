@@ -356,7 +356,6 @@ fn upgrade_local(setup: &Setup, changes: Changes<'_>, handle: &Handle) -> Result
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
 
     #[test]

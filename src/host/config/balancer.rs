@@ -13,7 +13,6 @@ use std::{
     path::PathBuf,
 };
 
-use host_base::os::exec;
 use meta::rules::hosts::SILENT_MASTER_HEADER;
 
 use crate::{
@@ -245,6 +244,7 @@ fn keepalived(addresses: &[IpAddr], interface: &str) -> String {
     )
 }
 
+pub const PROGRAMS: [&str; 2] = ["haproxy", "keepalived"];
 /// The unit of HAProxy.
 pub const HAPROXY_UNIT: &str = "trireme-haproxy.service";
 /// The unit of keepalived.
@@ -269,8 +269,8 @@ pub fn unit_names(setup: &Setup) -> &'static [&'static str] {
 }
 
 /// The names and contents of this host's load balancer units. The distribution's own HAProxy and keepalived
-/// units are not touched.
-pub fn units(setup: &Setup) -> Vec<(&'static str, String)> {
+/// units are not touched. `programs` are the paths of the [`PROGRAMS`].
+pub fn units(setup: &Setup, programs: &[PathBuf; 2]) -> Vec<(&'static str, String)> {
     let unit = |what: &str, service: &str, kind: Service| {
         let limits = unit_limits(setup.cluster.settings.hardening, kind);
         format!(
@@ -280,8 +280,7 @@ pub fn units(setup: &Setup) -> Vec<(&'static str, String)> {
             SLICE.0
         )
     };
-    let [haproxy, keepalived] = ["haproxy", "keepalived"]
-        .map(|name| exec::find(name).map_or(format!("/usr/sbin/{name}"), |path| path.display().to_string()));
+    let [haproxy, keepalived] = programs.each_ref().map(|path| path.display());
     let haproxy = format!(
         "Type=notify\nRuntimeDirectory=trireme-haproxy\nRuntimeDirectoryMode=0700\n\
          ExecStart={haproxy} -Ws -f {HAPROXY_CONFIG} -S {HAPROXY_SOCKET}\n\
@@ -355,7 +354,8 @@ mod tests {
     fn balancer_units_depend_on_role_and_virtual_ip() {
         let check = |role: Role, virtual_ip: bool, masters: &[(&str, u8)], expect: &[&str]| {
             let setup = setup(role, virtual_ip.then(|| address(100)), masters);
-            let names: Vec<_> = units(&setup).into_iter().map(|(name, _)| name).collect();
+            let names: Vec<_> =
+                units(&setup, &PROGRAMS.map(PathBuf::from)).into_iter().map(|(name, _)| name).collect();
             assert_eq!(names, expect, "{role:?} {virtual_ip} {masters:?}");
         };
         check(Role::Master, true, &[("m1", 1)], &[HAPROXY_UNIT, KEEPALIVED_UNIT]);

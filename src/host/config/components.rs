@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::kind::{HostKind, Role};
 use crate::{
-    paths::HostPaths,
+    paths::{HostPaths, KUBELET_CA_BUNDLE},
     runtime::Runtime,
     settings::{Failover, Settings, Transition},
 };
@@ -95,6 +95,27 @@ pub struct Host {
     pub paths: HostPaths,
 }
 
+/// The files and devices of a machine on which its components' flags depend.
+#[derive(Clone, Debug, Default)]
+pub struct Inventory {
+    pub has_rotated_token_keys: bool,
+    pub has_encryption_config: bool,
+    /// Whether the kubelets' serving certificates have a CA of their own, in [`KUBELET_CA_BUNDLE`].
+    pub has_kubelet_ca: bool,
+    /// A worker that joined with a token has only the kubelet's kubeconfig.
+    pub has_proxy_conf: bool,
+    pub has_nvidia: bool,
+    /// In a dual-stack cluster, the address of the other family on the host's interface.
+    pub second_address: Option<IpAddr>,
+}
+
+impl Inventory {
+    /// The file with the CAs of the kubelets' serving certificates.
+    pub fn kubelet_authority(&self, host: &Host) -> PathBuf {
+        if self.has_kubelet_ca { host.paths.pki().join(KUBELET_CA_BUNDLE) } else { host.paths.ca_cert() }
+    }
+}
+
 /// A row of the component table.
 pub struct Component {
     /// The name of its program, as `ps` shows it.
@@ -102,7 +123,7 @@ pub struct Component {
     /// The roles that run it.
     pub roles: &'static [Role],
     /// Its flags on a host.
-    pub flags: fn(&Cluster, &Host) -> Vec<String>,
+    pub flags: fn(&Cluster, &Host, &Inventory) -> Vec<String>,
 }
 
 impl Component {
@@ -125,14 +146,6 @@ pub const COMPONENTS: [Component; 6] = [
     Component { program: "kubelet", roles: &[Role::Worker], flags: node::kubelet },
     Component { program: "kube-proxy", roles: &[Role::Master, Role::Worker], flags: node::proxy },
 ];
-
-/// The components of a host with their flags, as `trireme all` takes them.
-#[must_use]
-pub fn all_arguments(cluster: &Cluster, host: &Host) -> Vec<String> {
-    let ours = COMPONENTS.iter().filter(|component| component.runs_on(host));
-    let line = |one: &Component| [vec![one.program.to_owned()], (one.flags)(cluster, host)].concat();
-    ours.map(line).collect::<Vec<_>>().join(&"--".to_owned())
-}
 
 /// `--name=value` for each pair.
 fn flags(pairs: &[(&str, String)]) -> Vec<String> {
@@ -190,9 +203,8 @@ impl Host {
     }
 
     /// The file with the keys of service account tokens, which is `first` until they are rotated.
-    fn token_keys(&self, first: &str) -> String {
-        let rotated = self.pki(pki::TOKEN_KEYS_FILE);
-        if Path::new(&rotated).exists() { rotated } else { self.pki(first) }
+    fn token_keys(&self, found: &Inventory, first: &str) -> String {
+        self.pki(if found.has_rotated_token_keys { pki::TOKEN_KEYS_FILE } else { first })
     }
 }
 
@@ -217,7 +229,7 @@ pub fn host_of(url: &str) -> Option<String> {
     uri.host().map(|host| host.trim_matches(['[', ']']).to_owned())
 }
 
-fn store(cluster: &Cluster, host: &Host) -> Vec<String> {
+fn store(cluster: &Cluster, host: &Host, _: &Inventory) -> Vec<String> {
     let member = |master: &Master| format!("{}={}", master.name, url(master.address, 2380));
     let mut words = flags(&[
         ("name", host.name.clone()),
@@ -245,7 +257,7 @@ fn store(cluster: &Cluster, host: &Host) -> Vec<String> {
     words
 }
 
-fn apiserver(cluster: &Cluster, host: &Host) -> Vec<String> {
+fn apiserver(cluster: &Cluster, host: &Host, found: &Inventory) -> Vec<String> {
     // The local store member comes first; the others are fallbacks.
     let mut masters = cluster.servers();
     masters.sort_by_key(|master| master.name != host.name);
@@ -263,13 +275,13 @@ fn apiserver(cluster: &Cluster, host: &Host) -> Vec<String> {
         ("tls-private-key-file", pki("apiserver.key")),
         ("kubelet-client-certificate", pki("apiserver-kubelet-client.crt")),
         ("kubelet-client-key", pki("apiserver-kubelet-client.key")),
-        ("kubelet-certificate-authority", kubelet_authority(host)),
+        ("kubelet-certificate-authority", text(&found.kubelet_authority(host))),
         (
             "service-account-issuer",
             format!("https://kubernetes.default.svc.{}", cluster.settings.cluster_domain),
         ),
-        ("service-account-key-file", host.token_keys("sa.pub")),
-        ("service-account-signing-key-file", host.token_keys("sa.key")),
+        ("service-account-key-file", host.token_keys(found, "sa.pub")),
+        ("service-account-signing-key-file", host.token_keys(found, "sa.key")),
         (
             "service-cluster-ip-range",
             cluster.settings.assignable(cluster.settings.service_network).to_string(),
@@ -282,7 +294,7 @@ fn apiserver(cluster: &Cluster, host: &Host) -> Vec<String> {
         ("proxy-client-cert-file", pki("front-proxy-client.crt")),
         ("proxy-client-key-file", pki("front-proxy-client.key")),
     ]);
-    if Path::new(&pki(pki::ENCRYPTION_CONFIG_FILE)).exists() {
+    if found.has_encryption_config {
         words.extend(flags(&[
             ("encryption-provider-config", pki(pki::ENCRYPTION_CONFIG_FILE)),
             ("encryption-provider-config-automatic-reload", "true".into()),
@@ -335,16 +347,16 @@ fn leader_election_flags(cluster: &Cluster, host: &Host, kubeconfig: &Path) -> V
     words
 }
 
-fn scheduler(cluster: &Cluster, host: &Host) -> Vec<String> {
+fn scheduler(cluster: &Cluster, host: &Host, _: &Inventory) -> Vec<String> {
     leader_election_flags(cluster, host, &host.paths.scheduler_conf())
 }
 
-fn controller_manager(cluster: &Cluster, host: &Host) -> Vec<String> {
+fn controller_manager(cluster: &Cluster, host: &Host, found: &Inventory) -> Vec<String> {
     let mut words = leader_election_flags(cluster, host, &host.paths.controller_manager_conf());
     words.extend(flags(&[
         ("root-ca-file", host.pki("ca.crt")),
         ("client-ca-file", host.pki("ca.crt")),
-        ("service-account-private-key-file", host.token_keys("sa.key")),
+        ("service-account-private-key-file", host.token_keys(found, "sa.key")),
         ("allocate-node-cidrs", "true".into()),
         ("cluster-cidr", cluster.settings.assignable(cluster.settings.pod_network).to_string()),
         (
@@ -360,7 +372,7 @@ fn controller_manager(cluster: &Cluster, host: &Host) -> Vec<String> {
     }
     // Every signer is set explicitly: upstream rejects `--cluster-signing-cert-file` together with per-signer
     // flags.
-    let serving = if has_kubelet_ca(host) { "kubelet-ca" } else { "ca" };
+    let serving = if found.has_kubelet_ca { "kubelet-ca" } else { "ca" };
     let signers = [
         ("kubelet-serving", serving),
         ("kubelet-client", "ca"),
@@ -372,19 +384,6 @@ fn controller_manager(cluster: &Cluster, host: &Host) -> Vec<String> {
         words.push(format!("--cluster-signing-{signer}-key-file={}", host.pki(&format!("{ca}.key"))));
     }
     words
-}
-
-/// The CA bundle with which the API server verifies kubelets.
-const KUBELET_CA_BUNDLE: &str = "kubelet-ca-bundle.crt";
-
-/// The file with the CAs of the kubelets' serving certificates.
-pub fn kubelet_authority(host: &Host) -> String {
-    host.pki(if has_kubelet_ca(host) { KUBELET_CA_BUNDLE } else { "ca.crt" })
-}
-
-/// Whether the host has the separate kubelet CA, which a cluster may lack.
-fn has_kubelet_ca(host: &Host) -> bool {
-    Path::new(&host.pki(KUBELET_CA_BUNDLE)).exists()
 }
 
 #[cfg(test)]

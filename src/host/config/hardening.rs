@@ -3,15 +3,6 @@
 //! Invariant: a measure is left out whole if the operator has configured its subject. For example, the default
 //! retention never deletes an operator's own audit log.
 
-use std::{
-    fs::{self, File},
-    os::unix::fs::OpenOptionsExt,
-    path::Path,
-};
-
-use host_base::{Error, Result};
-use pki::Mode;
-
 use crate::settings::Hardening::{self, Cis, Default};
 
 /// The folder of the measures' files. It is in memory, so that a master with a full disk starts.
@@ -113,22 +104,10 @@ pub fn flags(level: Hardening, program: &str, others: &[String]) -> Vec<String> 
     words.map(|word| word.replace("FOLDER", FOLDER).replace("AUDIT_LOG", AUDIT_LOG)).collect()
 }
 
-/// Creates the files that a unit's command line names.
-pub fn write_files(words: &[String]) -> Result<()> {
-    for (name, text) in FILES {
-        let path = format!("{FOLDER}/{name}");
-        if words.iter().any(|word| word.ends_with(&path)) {
-            pki::write(Path::new(&path), text, Mode::Public)?;
-        }
-    }
-    Ok(())
-}
-
-/// Fails if the default audit log cannot be opened.
-pub fn open_audit_log() -> Result<()> {
-    let created = Path::new(AUDIT_LOG).parent().into_iter().try_for_each(fs::create_dir_all);
-    let opened = created.and_then(|()| File::options().append(true).create(true).mode(0o600).open(AUDIT_LOG));
-    opened.map(drop).map_err(Error::file("open", AUDIT_LOG))
+/// The paths and texts of the files that a unit's command line names.
+pub fn files(words: &[String]) -> impl Iterator<Item = (String, &'static str)> {
+    let all = FILES.into_iter().map(|(name, text)| (format!("{FOLDER}/{name}"), text));
+    all.filter(|(path, _)| words.iter().any(|word| word.ends_with(path)))
 }
 
 /// A program in a unit, by what it needs of its host.

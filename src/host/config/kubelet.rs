@@ -1,7 +1,7 @@
 //! The kubelet's configuration file. It is written when the host becomes a Node, and the operator may then edit it.
 //! Later, Trireme only appends defaults that it lacks.
 
-use std::{fs, path::Path};
+use std::path::Path;
 
 use serde_json::{Map, Value, json};
 
@@ -31,12 +31,6 @@ pub fn with_later_defaults(text: &str, cluster: &Cluster, host: &Host) -> String
     let extended = format!("{}\n{lines}", text.trim_end());
     all.extend(added);
     if parse(&extended) == all { extended } else { text.into() }
-}
-
-/// The settings in a host's file; none if it cannot be read.
-pub fn read(host: &Host) -> Map<String, Value> {
-    let text = fs::read_to_string(host.paths.kubelet_yaml()).unwrap_or_default();
-    serde_saphyr::from_str(&text).unwrap_or_default()
 }
 
 /// The file's text, with the settings for which the kubelet has no flags. Pods inherit the name servers in `resolvers`.

@@ -13,7 +13,7 @@ pub mod flags_file;
 mod formats;
 pub mod hardening;
 pub mod kubelet;
-pub mod list;
+mod list;
 pub mod no_proxy;
 pub mod options;
 pub mod parse_error;

@@ -4,7 +4,7 @@
 use std::{net::IpAddr, path::PathBuf};
 
 use clap::ArgAction;
-use host_base::{Error, os::address};
+use host_base::Error;
 use meta::network::{Ranges, bracketed};
 use serde::{Deserialize, Serialize};
 
@@ -184,11 +184,6 @@ impl SetupOptions {
     pub fn all_masters(&self) -> Vec<IpAddr> {
         [&self.masters[..], &self.witnesses].concat()
     }
-
-    /// This machine's address, if it is one of them.
-    pub fn own_address(&self) -> Option<IpAddr> {
-        self.all_masters().into_iter().find(|one| address::is_local(*one))
-    }
 }
 
 /// The shortest failover time of pods, in seconds. With less, an ordinary restart of a kubelet would evict its pods.
@@ -240,22 +235,5 @@ impl Options {
 
     pub fn is_behind_nat(&self) -> bool {
         self.behind_nat == Some(true)
-    }
-
-    /// The entries of a component's `…-arg` option. The dashes in front of a flag are optional.
-    pub fn arguments(&self, program: &str) -> Vec<String> {
-        let given = match program {
-            "store" => &self.store_arg,
-            "kube-apiserver" => &self.kube_apiserver_arg,
-            "kube-scheduler" => &self.kube_scheduler_arg,
-            "kube-controller-manager" => &self.kube_controller_manager_arg,
-            "kubelet" => &self.kubelet_arg,
-            "kube-proxy" => &self.kube_proxy_arg,
-            _ => return Vec::new(),
-        };
-        given
-            .iter()
-            .map(|flag| if flag.starts_with('-') { flag.clone() } else { format!("--{flag}") })
-            .collect()
     }
 }

@@ -74,6 +74,8 @@ pub const APISERVER_MANIFEST: &str = "/etc/kubernetes/manifests/kube-apiserver.y
 pub const KUBEADM_COPY_DIR: &str = "/etc/kubernetes.kubeadm";
 /// The name of a folder of certificates and keys.
 pub const PKI: &str = "pki";
+/// The file in it with the CAs by which the API server verifies kubelets.
+pub const KUBELET_CA_BUNDLE: &str = "kubelet-ca-bundle.crt";
 /// The kubeconfig that root's kubectl uses.
 pub const ROOT_KUBECONFIG: &str = "/root/.kube/config";
 /// The files that apply the kernel modules and sysctls at boot.

@@ -1,6 +1,5 @@
 //! The option `container-runtime`.
 
-use host_base::os::exec;
 use serde::{Deserialize, Serialize};
 
 /// The label of the Nodes that have NVIDIA's runtime.
@@ -30,9 +29,4 @@ impl Runtime {
             Self::Other => None,
         }
     }
-}
-
-/// Whether a host with this runtime gets NVIDIA's.
-pub fn has_nvidia(runtime: Runtime) -> bool {
-    runtime == Runtime::Containerd && exec::is_installed(NVIDIA_PROGRAM)
 }

@@ -65,19 +65,23 @@ pub struct Key {
     pub check: fn(&str) -> Option<String>,
     /// Whether its flag is added to `config.yaml`.
     pub is_saved: bool,
+    /// The component and the flag that get the value, or each item of a list.
+    flag: Option<(&'static str, &'static str)>,
 }
 
 pub static KEYS: &[Key] = &[
     host("name", AnyHost, Never).kept_in(Home::Host(|host| host.name.clone())).saved(false),
     host("address", AnyHost, ByCommand("trireme move")).kept_in(Home::Host(|host| host.address.to_string())),
-    host("external-address", Node, Restart),
-    host("behind-nat", Node, Restart).kept_in(Home::File("false")),
+    host("external-address", Node, Restart).passed_to("kubelet", "--node-external-ip"),
+    host("behind-nat", Node, Restart).kept_in(Home::File("false")).passed_to("kube-proxy", "--behind-nat"),
     host("dedicated", Node, Registration).kept_in(Home::File("false")),
     host("no-kubelet", Server, ByCommand("trireme node enable"))
         .kept_in(Home::Host(|host| (!host.is_node()).to_string()))
         .saved(false),
-    host("node-label", Node, Restart).checked(values::label),
-    host("node-taint", Node, Registration).checked(values::taint),
+    host("node-label", Node, Restart).checked(values::label).passed_to("kubelet", "--node-labels"),
+    host("node-taint", Node, Registration)
+        .checked(values::taint)
+        .passed_to("kubelet", "--register-with-taints"),
     host("data-dir", Master, Never)
         .kept_in(Home::Host(|host| {
             host.paths.store.parent().unwrap_or(&host.paths.store).display().to_string()
@@ -91,7 +95,9 @@ pub static KEYS: &[Key] = &[
     host("https-proxy", AnyHost, Restart),
     host("no-proxy", AnyHost, Restart),
     host("registries", Node, Restart),
-    host("load-balancer-hook", Node, Restart).checked(values::absolute_path),
+    host("load-balancer-hook", Node, Restart)
+        .checked(values::absolute_path)
+        .passed_to("kube-proxy", "--load-balancer-hook"),
     host("store-arg", Master, Restart),
     host("kube-apiserver-arg", Server, Restart),
     host("kube-scheduler-arg", Server, Restart),
@@ -162,7 +168,7 @@ pub static KEYS: &[Key] = &[
 const IN_STAGES: Change = ByCommand("trireme change");
 
 const fn host(name: &'static str, scope: Scope, change: Change) -> Key {
-    Key { name, scope, change, home: Home::File(NONE), check: |_| None, is_saved: true }
+    Key { name, scope, change, home: Home::File(NONE), check: |_| None, is_saved: true, flag: None }
 }
 
 const fn cluster(
@@ -217,6 +223,10 @@ impl Key {
         Self { check, ..self }
     }
 
+    const fn passed_to(self, program: &'static str, flag: &'static str) -> Self {
+        Self { flag: Some((program, flag)), ..self }
+    }
+
     const fn saved(self, is_saved: bool) -> Self {
         Self { is_saved, ..self }
     }
@@ -268,6 +278,23 @@ pub fn given(options: &Options) -> impl Iterator<Item = &'static Key> {
 }
 
 impl Options {
+    /// The flags of a component that options stand for.
+    pub fn passed_flags(&self, program: &str) -> Vec<String> {
+        let given = set_keys(self);
+        let of_key = |key: &Key| {
+            let (_, flag) = key.flag.filter(|(to, _)| *to == program)?;
+            Some(key.items(&given).into_iter().map(move |item| format!("{flag}={item}")))
+        };
+        KEYS.iter().filter_map(of_key).flatten().collect()
+    }
+
+    /// The entries of a component's `…-arg` option. The dashes in front of a flag are optional.
+    pub fn arguments(&self, program: &str) -> Vec<String> {
+        let keys = KEYS.iter().filter(|key| key.name.strip_suffix("-arg") == Some(program));
+        let flags = keys.flat_map(|key| key.items(&set_keys(self)));
+        flags.map(|flag| if flag.starts_with('-') { flag } else { format!("--{flag}") }).collect()
+    }
+
     /// The settings of a new cluster with these options.
     pub fn new_cluster_settings(&self) -> Settings {
         overlay(&Settings::of_new_cluster(), self, given(self))
@@ -317,6 +344,20 @@ mod tests {
         for name in rows {
             assert!(manual.contains(&format!("`{}`", name.trim_end_matches("-arg"))), "{name}");
         }
+    }
+
+    #[test]
+    fn options_become_the_flags_of_their_components() {
+        let text = "external-address: 192.0.2.1\nbehind-nat: true\nnode-label: a=1,b=2\nnode-taint: c:NoSchedule\n\
+            load-balancer-hook: /hook\nstore-arg: [v=4, -x]\n";
+        let options: Options = serde_saphyr::from_str(text).unwrap();
+        assert_eq!(
+            options.passed_flags("kubelet").join(" "),
+            "--node-external-ip=192.0.2.1 --node-labels=a=1 --node-labels=b=2 --register-with-taints=c:NoSchedule"
+        );
+        assert_eq!(options.passed_flags("kube-proxy"), ["--behind-nat=true", "--load-balancer-hook=/hook"]);
+        assert_eq!(options.arguments("store"), ["--v=4", "-x"]);
+        assert!(options.passed_flags("store").is_empty() && options.arguments("kubelet").is_empty());
     }
 
     #[test]

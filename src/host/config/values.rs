@@ -26,7 +26,7 @@ pub(crate) fn absolute_path(text: &str) -> Option<String> {
     unless(text.starts_with('/'), "must be an absolute path")
 }
 
-pub fn socket(url: &str) -> Option<String> {
+pub(crate) fn socket(url: &str) -> Option<String> {
     let is_path = url.trim_start_matches("unix://").starts_with('/');
     unless(is_path, "must be a Unix socket, such as unix:///run/crio/crio.sock")
 }
@@ -35,7 +35,7 @@ pub(crate) fn address_range(text: &str) -> Option<String> {
     text.parse::<AddressRange>().err()
 }
 
-pub fn domain(text: &str) -> Option<String> {
+pub(crate) fn domain(text: &str) -> Option<String> {
     dns1123_subdomain(text).into_iter().next()
 }
 
@@ -51,7 +51,7 @@ pub fn is_certificate_name(name: &str) -> bool {
         || wildcard_subdomain(&name).is_empty()
 }
 
-pub fn label(text: &str) -> Option<String> {
+pub(crate) fn label(text: &str) -> Option<String> {
     let Some((key, value)) = text.split_once('=') else { return Some("must be KEY=VALUE".into()) };
     let namespace = format!(".{}", key.split_once('/').map_or("", |(namespace, _)| namespace));
     let is_reserved = namespace.ends_with(".kubernetes.io") || namespace.ends_with(".k8s.io");
@@ -61,7 +61,7 @@ pub fn label(text: &str) -> Option<String> {
     qualified_name(key).into_iter().chain(label_value(value)).next()
 }
 
-pub fn taint(text: &str) -> Option<String> {
+pub(crate) fn taint(text: &str) -> Option<String> {
     let effects = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
     let Some((pair, _)) = text.rsplit_once(':').filter(|(_, effect)| effects.contains(effect)) else {
         return Some(format!("must be KEY[=VALUE]:EFFECT, with one of the effects {}", effects.join(", ")));
@@ -93,10 +93,10 @@ fn network(ranges: Ranges, lengths: [RangeInclusive<u8>; 2]) -> Option<String> {
     })
 }
 
-pub fn pod_network(text: &str) -> Option<String> {
+pub(crate) fn pod_network(text: &str) -> Option<String> {
     network(text.parse().ok()?, [8..=22, 48..=62])
 }
 
-pub fn service_network(text: &str) -> Option<String> {
+pub(crate) fn service_network(text: &str) -> Option<String> {
     network(text.parse().ok()?, [12..=27, 64..=123])
 }

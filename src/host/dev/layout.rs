@@ -11,6 +11,7 @@ use host_config::{
     paths::HostPaths,
     settings::Settings,
 };
+use machine::inventory;
 use tokio::net::TcpSocket;
 
 use crate::Error;
@@ -117,7 +118,7 @@ impl Layout {
         };
         let lines = COMPONENTS.iter().filter_map(|component| {
             let changes = self.changes(component.program, place)?;
-            let flags = change((component.flags)(&self.cluster, &host), &changes);
+            let flags = change(inventory::flags(component, &self.cluster, &host), &changes);
             Some([vec![component.program.to_owned()], flags].concat())
         });
         Vec::from_iter(lines).join(&"--".to_owned())

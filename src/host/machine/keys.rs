@@ -8,6 +8,7 @@ use std::{
 };
 
 use host_base::{Error, Result, os::files};
+use host_config::paths::KUBELET_CA_BUNDLE;
 
 /// The CAs, as file names below `pki/` without the extension.
 const AUTHORITIES: [&str; 4] = ["ca", "etcd/ca", "front-proxy-ca", KUBELET_CA];
@@ -20,7 +21,7 @@ pub const AS_KUBELET_CA: [(&str, &str); 2] = [("ca.crt", "kubelet-ca.crt"), ("ca
 /// Fails if a master lacks a shared file that it had. `encrypts` means that it had an encryption configuration.
 pub fn check_present(pki: &Path, encrypts: bool) -> Result<()> {
     // A cluster may have no CA for kubelets.
-    let has_kubelet_ca = pki.join("kubelet-ca-bundle.crt").exists();
+    let has_kubelet_ca = pki.join(KUBELET_CA_BUNDLE).exists();
     let of_kubelets = AS_KUBELET_CA.into_iter().filter(|_| has_kubelet_ca).map(|(_, file)| file);
     let all = REQUIRED.into_iter().chain(of_kubelets).chain(encrypts.then_some(pki::ENCRYPTION_CONFIG_FILE));
     // Without its rotated keys, the master would accept the tokens of `sa.key` again.

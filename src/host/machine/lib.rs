@@ -14,6 +14,7 @@ mod http_proxy;
 mod image_archive;
 pub mod image_folder;
 pub mod images;
+pub mod inventory;
 pub mod kernel;
 pub mod keys;
 pub mod kubectl;

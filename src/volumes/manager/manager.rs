@@ -10,7 +10,7 @@ use cluster::{api, store_members::StoreClient};
 use futures::StreamExt;
 use host_base::{Error, Result};
 use host_config::{
-    components::{API_PORT, kubelet_authority, url},
+    components::{API_PORT, url},
     setup::Setup,
 };
 use k8s_openapi::{
@@ -22,7 +22,7 @@ use kube::{
     api::PartialObjectMeta,
     runtime::{WatchStreamExt, watcher},
 };
-use machine::{records::setup, sources};
+use machine::{inventory, records::setup, sources};
 use meta::rules::{
     local_volume::{self, BACKUPS, FILL},
     storage::{annotation, volume_name},
@@ -193,7 +193,7 @@ fn watch_volumes(setup: &Setup, client: client::Client, queues: &Queues, tasks: 
             claims.on_claim(&change)
         }),
         recorder: Recorder::new(&client, "trireme-volumes", "", tasks),
-        kubelet_authority: kubelet_authority(&setup.host).into(),
+        kubelet_authority: inventory::read(&setup.cluster, &setup.host).kubelet_authority(&setup.host),
         client,
     }
 }

@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use bytes::Bytes;
 use encryption::Unreadable;
 use host_config::{
-    components::{COMPONENTS, Role},
+    components::{COMPONENTS, Inventory, Role},
     options::Options,
     settings::{NetworkPlugin, SafeDefault, Settings},
     setup::Setup,
@@ -208,7 +208,11 @@ fn kubeadms_own_flags_need_nothing() {
     let (folder, Setup { cluster, host }) = (kubeadm(), Setup::example(Role::Master));
     assert!(!folder.flags.is_empty());
     for (program, old) in &folder.flags {
-        let ours = (COMPONENTS.iter().find(|one| one.program == *program).unwrap().flags)(&cluster, &host);
+        let ours = (COMPONENTS.iter().find(|one| one.program == *program).unwrap().flags)(
+            &cluster,
+            &host,
+            &Inventory::default(),
+        );
         let is_extra = |flag: &&String| {
             !crate::launch::command_line::is_inherited(program, flag) && flags::is_extra(flag, &ours)
         };

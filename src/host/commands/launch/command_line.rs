@@ -54,10 +54,11 @@ pub(crate) fn build(
     let inherited = cluster.settings.inherited_flags.get(program).into_iter().flatten();
     let inherited: Vec<String> = inherited.filter(|flag| is_inherited(program, flag)).cloned().collect();
     // An inherited flag replaces ours even if it is additive: the first issuer is that of new tokens.
-    let mut ours = (component.flags)(cluster, host);
+    let mut ours = (component.flags)(cluster, host, &facts.inventory);
     ours.retain(|our| inherited.iter().all(|flag| name(flag) != name(our)));
     let implied = implied_flags(options, program, &cluster.settings, facts);
-    let mut layers = vec![ours, inherited, implied, options.arguments(program)];
+    let mut layers =
+        vec![ours, inherited, implied, options.passed_flags(program), options.arguments(program)];
     let others = [layers.concat(), facts.kubelet_keys.clone()].concat();
     layers.insert(1, hardening::flags(cluster.settings.hardening, program, &others));
     layers.push(match program {
@@ -84,31 +85,21 @@ fn implied_flags(options: &Options, program: &str, settings: &Settings, facts: &
             )
         }
         "kube-apiserver" => vec![format!("--revocations-file={REVOCATIONS_FILE}")],
-        "kubelet" => kubelet_flags(options),
-        "kube-proxy" => {
-            let hook = options.load_balancer_hook.as_ref();
-            let hook = hook.map(|hook| format!("--load-balancer-hook={}", hook.display()));
-            let failure = facts.outlives_proxy.then(|| format!("--failure-file={PROXY_FAILURE_FILE}"));
-            [hook, options.is_behind_nat().then(|| "--behind-nat=true".into()), failure]
-                .into_iter()
-                .flatten()
-                .collect()
+        "kubelet" => {
+            Vec::from_iter(dedicated_taint(options).map(|taint| format!("--register-with-taints={taint}")))
         }
+        "kube-proxy" if facts.outlives_proxy => vec![format!("--failure-file={PROXY_FAILURE_FILE}")],
         _ => Vec::new(),
     }
 }
 
 /// The taints with which a Node registers.
 pub(crate) fn taints(options: &Options) -> Vec<String> {
-    let dedicated = (options.dedicated == Some(true)).then(|| format!("{MASTER_LABEL}:NoSchedule"));
-    options.node_taint.iter().cloned().chain(dedicated).collect()
+    options.node_taint.iter().cloned().chain(dedicated_taint(options)).collect()
 }
 
-fn kubelet_flags(options: &Options) -> Vec<String> {
-    let taints = taints(options).into_iter();
-    let labels = options.node_label.iter().map(|label| format!("--node-labels={label}"));
-    let external = options.external_address.map(|address| format!("--node-external-ip={address}"));
-    labels.chain(taints.map(|taint| format!("--register-with-taints={taint}"))).chain(external).collect()
+fn dedicated_taint(options: &Options) -> Option<String> {
+    (options.dedicated == Some(true)).then(|| format!("{MASTER_LABEL}:NoSchedule"))
 }
 
 #[cfg(test)]
@@ -122,7 +113,7 @@ mod tests {
         let component = Component {
             program: "kubelet",
             roles: &[],
-            flags: |_, _| vec!["--a=ours".into(), "--node-labels=ours=1".into()],
+            flags: |_, _, _| vec!["--a=ours".into(), "--node-labels=ours=1".into()],
         };
         let sources = Sources { config: config.into() };
         let options = sources.options().unwrap();

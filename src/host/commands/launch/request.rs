@@ -12,7 +12,7 @@ use host_base::{
 };
 use host_config::{
     components::{Host, Role},
-    options::{Options, endpoint_url},
+    options::{Options, SetupOptions, endpoint_url},
     paths::{ADDED_FLAGS_FILE, CONFIG},
     settings::{NetworkPlugin, Settings},
     setup::Setup,
@@ -55,7 +55,7 @@ impl Request {
         merge(&mut all, &given);
         let mut options: Options = serde_json::from_value(Value::Object(all.clone()))
             .map_err(Error::api("combine the flags with the file"))?;
-        options.address = options.address.or_else(|| options.setup.own_address());
+        options.address = options.address.or_else(|| address_among_masters(&options.setup));
         all.retain(|key, _| given.contains_key(key));
         Ok(Self { options, files, flags: all })
     }
@@ -200,6 +200,11 @@ impl AddedFlags {
         let addition: Self = Record::secret(ADDED_FLAGS_FILE).find()?;
         (fs::read_to_string(CONFIG).ok()? == addition.after).then_some(addition)
     }
+}
+
+/// This machine's address, if `trireme setup` makes it a master.
+pub(crate) fn address_among_masters(setup: &SetupOptions) -> Option<IpAddr> {
+    setup.all_masters().into_iter().find(|one| address::is_local(*one))
 }
 
 /// Removes the added flags from `config.yaml`, unless the operator has edited the file since.

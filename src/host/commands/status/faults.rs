@@ -178,7 +178,7 @@ impl Fault {
 }
 
 pub(super) fn of_units(setup: &Setup) -> Result<Vec<Fault>> {
-    let balancer = balancer::units(setup).into_iter().map(|(name, _)| name);
+    let balancer = balancer::unit_names(setup).iter().copied();
     let names: Vec<&str> = Unit::of(&setup.host).iter().map(|unit| unit.name()).chain(balancer).collect();
     let shown = exec::systemctl(&[&["show", "--property=SubState", "--value"], &names[..]].concat())?;
     Ok(stopped(&names, &shown).collect())

@@ -1,15 +1,13 @@
 //! The flags of the kubelet and of kube-proxy.
 
-use host_base::os::address;
-
-use super::{Cluster, Host, flags, text, wildcard};
+use super::{Cluster, Host, Inventory, flags, text, wildcard};
 use crate::{
     paths::{CLUSTER_IPS_FILE, SharedMachine},
     runtime,
     settings::{NetworkPlugin, Tunnel},
 };
 
-pub(super) fn kubelet(cluster: &Cluster, host: &Host) -> Vec<String> {
+pub(super) fn kubelet(cluster: &Cluster, host: &Host, found: &Inventory) -> Vec<String> {
     let paths = &host.paths;
     let is_our_network = cluster.settings.network_plugin == NetworkPlugin::Trireme;
     let mut words = flags(&[
@@ -18,7 +16,7 @@ pub(super) fn kubelet(cluster: &Cluster, host: &Host) -> Vec<String> {
         ("config", text(&paths.kubelet_yaml())),
         ("container-runtime-endpoint", format!("unix://{}", paths.runtime.display())),
         ("hostname-override", host.name.clone()),
-        ("node-ip", node_addresses(cluster, host)),
+        ("node-ip", node_addresses(host, found)),
         ("root-dir", text(&paths.kubelet)),
         ("cert-dir", text(&paths.kubelet_pki())),
         ("cni-conf-dir", if is_our_network { text(&paths.cni) } else { String::new() }),
@@ -27,7 +25,7 @@ pub(super) fn kubelet(cluster: &Cluster, host: &Host) -> Vec<String> {
     words.extend(wildcard("address", host));
     if let Some(SharedMachine { cgroup, boot_id, .. }) = &paths.shared_machine {
         words.extend(flags(&[("cgroup-root", cgroup.clone()), ("boot-id-file", text(boot_id))]));
-    } else if runtime::has_nvidia(host.runtime) {
+    } else if found.has_nvidia {
         words.push(format!("--node-labels={}=true", runtime::NVIDIA_LABEL));
     }
     words
@@ -36,16 +34,16 @@ pub(super) fn kubelet(cluster: &Cluster, host: &Host) -> Vec<String> {
 }
 
 /// The host's address and, in a dual-stack cluster, one of the other family if its interface has one.
-fn node_addresses(cluster: &Cluster, host: &Host) -> String {
-    let second = cluster.settings.pod_network.is_dual_stack().then(|| address::of_other_family(host.address));
-    second.flatten().map_or_else(|| host.address.to_string(), |second| format!("{},{second}", host.address))
+fn node_addresses(host: &Host, found: &Inventory) -> String {
+    found
+        .second_address
+        .map_or_else(|| host.address.to_string(), |second| format!("{},{second}", host.address))
 }
 
-pub(super) fn proxy(cluster: &Cluster, host: &Host) -> Vec<String> {
-    // A worker that joined with a token has only the kubelet's kubeconfig.
-    let own = host.paths.proxy_conf().exists();
+pub(super) fn proxy(cluster: &Cluster, host: &Host, found: &Inventory) -> Vec<String> {
+    let kubeconfig = if found.has_proxy_conf { host.paths.proxy_conf() } else { host.paths.kubelet_conf() };
     let mut words = flags(&[
-        ("kubeconfig", text(&if own { host.paths.proxy_conf() } else { host.paths.kubelet_conf() })),
+        ("kubeconfig", text(&kubeconfig)),
         ("hostname-override", host.name.clone()),
         ("cluster-cidr", cluster.settings.pod_network.to_string()),
         ("service-cluster-ip-range", cluster.settings.service_network.to_string()),
@@ -75,7 +73,7 @@ pub(super) fn proxy(cluster: &Cluster, host: &Host) -> Vec<String> {
     // A sandbox has no cluster-info.
     if !host.is_node() && is_our_network && host.paths.shared_machine.is_none() {
         words.extend(flags(&[
-            ("master-addresses", node_addresses(cluster, host)),
+            ("master-addresses", node_addresses(host, found)),
             ("node-kubeconfig", text(&host.paths.admin_conf())),
         ]));
     }

@@ -3,6 +3,15 @@
 use super::*;
 use crate::{components::HostKind, kubelet::kubelet_config, setup::Setup};
 
+/// The components of a host with their flags, as `trireme all` takes them.
+fn all_arguments(cluster: &Cluster, host: &Host) -> Vec<String> {
+    let ours = COMPONENTS.iter().filter(|component| component.runs_on(host));
+    let line = |one: &Component| {
+        [vec![one.program.to_owned()], (one.flags)(cluster, host, &Inventory::default())].concat()
+    };
+    ours.map(line).collect::<Vec<_>>().join(&"--".to_owned())
+}
+
 fn line(kind: HostKind) -> String {
     let address = IpAddr::from([10, 0, 0, 1]);
     let masters = ["m1", "m2"].map(|name| Master { name: name.into(), address }).into();

@@ -208,6 +208,7 @@ impl Machine for Model {
     fn facts(&self, setup: &Setup) -> Result<Facts> {
         Ok(Facts {
             program: "/usr/bin/trireme".into(),
+            balancer_programs: balancer::PROGRAMS.map(Into::into),
             interface: "eth0".into(),
             uplinks: Uplinks { accepting: vec!["eth0".into()], recorded: None },
             drop_ins: drop_ins::ALL.iter().filter(|_| !setup.host.is_witness()).collect(),

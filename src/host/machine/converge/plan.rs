@@ -8,6 +8,7 @@ use std::{
 use host_config::{
     balancer::{self, HAPROXY_UNIT, KEEPALIVED_UNIT},
     options::Options,
+    paths::HostPaths,
     units::{self, Unit},
 };
 
@@ -273,7 +274,7 @@ impl Planner<'_> {
     fn certificates(&mut self) {
         let Some(wanted) = &self.wanted.certificates else { return };
         let Observed { outdated, has_root_copy, .. } = self.observed;
-        if outdated.iter().any(|file| file.ends_with("admin.conf")) {
+        if outdated.contains(&HostPaths::with_config(&wanted.dir).admin_conf()) {
             let readers = self.wanted.readers.iter();
             readers
                 .filter(|one| **one != Reader::RootKubeconfig || *has_root_copy)

@@ -26,6 +26,7 @@ use crate::{
 pub(super) struct Facts {
     /// The path of this program.
     pub(super) program: PathBuf,
+    pub(super) balancer_programs: [PathBuf; 2],
     /// The interface with the host's address, if the host serves a virtual IP.
     pub(super) interface: String,
     pub(super) uplinks: Uplinks,
@@ -210,7 +211,7 @@ pub(super) fn render(setup: &Setup, facts: &Facts) -> Description {
     for unit in Unit::of(host) {
         all.run(unit.name(), unit.text(&facts.program, settings.hardening));
     }
-    for (name, text) in balancer::units(setup) {
+    for (name, text) in balancer::units(setup, &facts.balancer_programs) {
         all.run(name, text);
     }
     if settings.hardening == Hardening::Cis && host.is_node() {

@@ -17,7 +17,7 @@ use host_config::{
     components::Host,
     options::Options,
     paths::{HostPaths, ROOT_KUBECONFIG},
-    runtime::{Runtime, has_nvidia},
+    runtime::Runtime,
     setup::Setup,
     sources::Sources,
     units::{self, Unit},
@@ -33,7 +33,9 @@ use super::{
     runtime::{self, Stage, Tuning},
 };
 use crate::{
-    cleanup, cni, drop_ins, durable, http_proxy, kernel, keys,
+    cleanup, cni, drop_ins, durable, http_proxy,
+    inventory::has_nvidia,
+    kernel, keys,
     records::setup,
     registries,
     runtime::{
@@ -102,6 +104,8 @@ impl Machine for System<'_> {
         let has_virtual_ip = balancer::unit_names(setup).contains(&KEEPALIVED_UNIT);
         Ok(Facts {
             program: exec::installed_program()?,
+            balancer_programs: balancer::PROGRAMS
+                .map(|name| exec::find(name).unwrap_or_else(|| Path::new("/usr/sbin").join(name))),
             interface: if has_virtual_ip { address::interface(host.address)? } else { String::new() },
             uplinks: kernel::Uplinks::read(Path::new("/")),
             drop_ins: drop_ins::needed(host).collect(),

@@ -13,10 +13,11 @@ use std::{
 };
 
 use host_base::os::exec;
-use host_config::{components::Host, kubelet, runtime::Runtime};
+use host_config::{components::Host, runtime::Runtime};
 use serde_json::{Map, Value, json};
 
 use super::docker::docker;
+use crate::inventory::kubelet_settings;
 
 const FILE: &str = "/etc/docker/daemon.json";
 const DRIVER: &str = "json-file";
@@ -41,7 +42,7 @@ impl DaemonFile {
         }
         let path = fs::canonicalize(FILE).unwrap_or_else(|_| FILE.into());
         let is_private = fs::metadata(&path).is_ok_and(|file| file.permissions().mode() & 0o004 == 0);
-        Some(Self { text: read(&path)?, path, is_private, kubelet: kubelet::read(host) })
+        Some(Self { text: read(&path)?, path, is_private, kubelet: kubelet_settings(host) })
     }
 
     /// The text with the limits that it lacks. They apply to the containers that Docker creates after its next start.
