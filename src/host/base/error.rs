@@ -28,6 +28,14 @@ pub enum Error {
         /// The problems, each with its remedy.
         problems: Vec<String>,
     },
+    /// A host lacks something without which its units must not start.
+    #[error("{what}. {remedy}")]
+    Missing {
+        /// The statement of what is missing.
+        what: String,
+        /// The sentences that say what to do.
+        remedy: String,
+    },
     /// The command cannot proceed; the message is complete.
     #[error("{0}")]
     Refused(String),

@@ -22,6 +22,8 @@ use std::time::{Duration, Instant};
 
 use clap::{Parser, Subcommand, ValueEnum};
 use tokio::signal::unix::{SignalKind, signal};
+#[cfg(test)]
+use unify as _; // Otherwise cargo calls it unused, because this package has no library.
 
 use cluster::{Cluster, Programs};
 use plane::ControlPlane;

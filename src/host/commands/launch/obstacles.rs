@@ -69,10 +69,11 @@ pub(crate) fn check_store(setup: &Setup) -> Result<()> {
         "It gets a copy as soon as a majority of the masters runs: mount their disks and start them. If that is not \
          possible, run trireme recover on a master that has its store, or trireme restore if none has"
     };
-    Err(Error::Refused(format!(
-        "this master's store in {} is missing or empty, and no new cluster is started in its place. {remedy}",
+    let what = format!(
+        "this master's store in {} is missing or empty, and no new cluster is started in its place",
         store.display()
-    )))
+    );
+    Err(Error::Missing { what, remedy: remedy.into() })
 }
 
 fn check_kubelet_folder(host: &Host) -> Result<()> {
@@ -87,26 +88,26 @@ fn check_kubelet_folder(host: &Host) -> Result<()> {
         Role::Master => "run trireme node enable",
         Role::Worker => "run trireme reset, and join again",
     };
-    Err(Error::Refused(format!(
-        "the kubelet's folder {} is missing or empty. Mount its disk or put the folder back, and the kubelet starts \
-         by itself. If the folder is lost, {remedy}",
-        folder.display()
-    )))
+    Err(Error::Missing {
+        what: format!("the kubelet's folder {} is missing or empty", folder.display()),
+        remedy: format!(
+            "Mount its disk or put the folder back, and the kubelet starts by itself. If the folder is lost, {remedy}"
+        ),
+    })
 }
 
 /// All obstacles of a host, and the missing disks of its backups and local volumes, each with its remedy.
-pub(crate) fn all(setup: &Setup) -> Vec<String> {
+pub(crate) fn all(setup: &Setup) -> Vec<Error> {
     let (host, options) = (&setup.host, sources::current_options());
     let is_master = host.is_master();
     let of_units = Unit::of(host).iter().map(|unit| check(setup, *unit));
     let volumes = host.paths.kubelet.join("local-volumes");
     let others: [(bool, &Path); 2] = [(is_master, options.backup.dir()), (host.is_node(), &volumes)];
     let others = others.into_iter().filter(|(is_used, _)| *is_used).map(|(_, folder)| disks::check(folder));
-    let mut found = Vec::new();
+    let mut found = Vec::<Error>::new();
     for error in of_units.chain(is_master.then(|| check_store(setup))).chain(others).filter_map(Result::err) {
-        let text = error.to_string();
-        if !found.contains(&text) {
-            found.push(text);
+        if found.iter().all(|known| known.to_string() != error.to_string()) {
+            found.push(error);
         }
     }
     found
@@ -163,8 +164,8 @@ mod tests {
             fs::rename(root.path().join(lost), root.path().join("away")).unwrap();
             let error = check(&setup, unit).unwrap_err().to_string();
             assert!(error.contains(expect), "{lost}: {error}");
-            assert_eq!(all(&setup), [error], "{lost}");
             assert!(!lost.starts_with("etc") || certs::renew(&setup, false).is_err(), "{lost}");
+            assert_eq!(Vec::from_iter(all(&setup).iter().map(Error::to_string)), [error], "{lost}");
             assert!(!root.path().join(lost).exists(), "{lost}");
         }
     }
@@ -176,7 +177,7 @@ mod tests {
         setup.cluster.masters = unnamed_masters(&[setup.host.address, [10, 0, 0, 2].into()]);
         fs::remove_dir_all(&setup.host.paths.store).unwrap();
         check_all(&setup).unwrap();
-        assert!(all(&setup).concat().contains("trireme recover on a master that has its store"));
+        assert!(all(&setup)[0].to_string().contains("trireme recover on a master that has its store"));
     }
 
     #[test]

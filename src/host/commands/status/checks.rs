@@ -9,7 +9,7 @@ use std::{
 
 use backup::{health, newest};
 use cluster::{addons::built_in, copies, info, membership::is_known_removed, reboot};
-use host_base::{Result, interrupt, printable};
+use host_base::{Error, Result, interrupt, printable};
 use host_config::{
     components::Role,
     settings::{Hardening, Ingress, SafeDefault},
@@ -148,10 +148,9 @@ pub(super) fn run_until(context: &'static Context, checks: &[(&str, Check)], end
 
 /// The reasons why this host's units do not start, or its backups and volumes wait.
 fn obstacles(setup: &Setup) -> Vec<Problem> {
-    let of_files = obstacles::all(setup).into_iter().map(|text| {
-        // The first sentence is the obstacle, and the others are the remedy.
-        let (what, remedy) = text.split_once(". ").unwrap_or((&text, "see journalctl -u trireme -u kubelet"));
-        problem(&setup.host.name, what, None, remedy)
+    let of_files = obstacles::all(setup).into_iter().map(|error| match error {
+        Error::Missing { what, remedy } => problem(&setup.host.name, &what, None, &remedy),
+        other => problem(&setup.host.name, &other.to_string(), None, "see journalctl -u trireme -u kubelet"),
     });
     match doctor::restore_problem(&setup.host.name) {
         Some(unfinished) => vec![unfinished],
