@@ -14,7 +14,7 @@ use std::{
     },
 };
 
-/// The level of the first release, whose data and messages carry no level.
+/// The level of data and messages that carry none.
 pub(crate) const FIRST: u32 = 2;
 
 /// The highest level that this build supports. Unit tests get one more, so that they can test an upgrade.

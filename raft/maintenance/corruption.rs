@@ -95,7 +95,7 @@ async fn compare_sums(
     ballot.worst_verdict()
 }
 
-/// The peers that say that they are unconfirmed copies. A member of 0.2.0 does not answer, and keeps its vote.
+/// The peers that say that they are unconfirmed copies. One that does not answer keeps its vote.
 async fn copies_among(node: &Node, peers: Vec<u64>) -> Vec<u64> {
     // No member has this revision, so none reads its keys.
     let request = Request::Hash { index: 0, revision: i64::MAX };
@@ -160,7 +160,6 @@ async fn compare_keys(node: &Node) -> Verdict {
         if id == this {
             return Some((id, node.local.answer(request).await));
         }
-        // A connection of its own, because 0.2.0 closes one on which it receives this request.
         Some((id, node.peers.call_once(id, &node.local.url(id)?, &request).await.ok()?))
     };
     let members = &voters | &[this].into();

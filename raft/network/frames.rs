@@ -82,8 +82,7 @@ pub(super) fn parse<T: serde::de::DeserializeOwned>(frame: &[u8]) -> io::Result<
 }
 
 /// The first frame in each direction carries the sender's highest supported cluster level in place of a
-/// request ID. The first release writes 0 there and ignores the field, so every release understands every
-/// greeting.
+/// request ID. A 0 there means the first level.
 pub(super) fn first_frame(supported: u32, message: &impl serde::Serialize) -> Bytes {
     frame(supported.into(), &codec::encode(message))
 }

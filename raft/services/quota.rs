@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 use tonic::Status;
 
 /// A transaction that compares one of these keys may use the reserve, divided by the key's number. Such a comparison
-/// means nothing to etcd or to an earlier release, so a client can send it to any store.
+/// means nothing to etcd or to a member of 1.0.0, so a client can send it to any store.
 const SHARES: [(&[u8], u64); 3] =
     [(b"trireme-reserve-all", 1), (b"trireme-reserve-half", 2), (b"trireme-reserve-quarter", 4)];
 /// The reserve is the quota divided by this, and at least [`MIN_RESERVE_BYTES`].

@@ -187,7 +187,7 @@ pub(crate) fn spool(data: SnapshotData, folder: &Path) -> io::Result<PathBuf> {
     }
 }
 
-/// Opens a received file after verifying its checksum. A file of 1.0.0 ends with its last chunk, and has none.
+/// Opens a received file after verifying its checksum. A file that ends with its last chunk has none.
 fn open_verified(path: &Path) -> io::Result<impl Read> {
     let mut file = BufReader::new(File::open(path)?);
     let mut left = file.get_ref().metadata()?.len();
@@ -366,7 +366,11 @@ mod tests {
         let mut length = 0;
         assert_eq!(resumed(|bytes| length = bytes.len()), Ok(Some(b"v".to_vec())));
         let without_checksum = length - 4;
-        assert_eq!(resumed(|bytes| bytes.truncate(without_checksum)), Ok(Some(b"v".to_vec())), "of 1.0.0");
+        assert_eq!(
+            resumed(|bytes| bytes.truncate(without_checksum)),
+            Ok(Some(b"v".to_vec())),
+            "without a checksum"
+        );
         for at in 0..length {
             assert_eq!(resumed(|bytes| bytes[at] ^= 1), Err(io::ErrorKind::InvalidData), "byte {at}");
         }

@@ -120,7 +120,7 @@ fn indexes(range: RangeInclusive<u64>) -> Vec<u64> {
     range.collect()
 }
 
-/// A purge of 1.0.0 could delete the entry after the purged ones.
+/// A stored log may lack the entry after the purged ones.
 #[tokio::test]
 async fn a_hole_that_the_state_has_applied_is_closed() {
     let check = async |applied, last, flags, expect: Vec<u64>| {

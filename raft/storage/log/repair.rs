@@ -77,8 +77,8 @@ pub(crate) fn resume(path: &Path) -> io::Result<()> {
     serve::file::sync(path.parent().unwrap_or(path))
 }
 
-/// Purges the log past its holes, if the state has applied the missing entries. Returns whether it did. A purge of
-/// 1.0.0 could delete the entry after the purged ones.
+/// Purges the log past its holes, if the state has applied the missing entries. Returns whether it did. A stored log
+/// may lack the entry after the purged ones.
 fn close_hole(path: &Path, applied: Option<LogId>) -> io::Result<bool> {
     let Some(applied) = applied else { return Ok(false) };
     let engine = open_database(path)?;
@@ -148,7 +148,7 @@ fn copy_whole(
     if let Some(lacks) = mark.lacks(end.map(|id| id.index), vote.as_ref()) {
         return Err(lost(&lacks));
     }
-    // The mark of 1.0.0 can have an older vote than the log had.
+    // A stored mark can have an older vote than the log had.
     if vote.zip(copy.last).is_some_and(|(vote, last)| vote.leader_id < last.leader_id) {
         return Err(lost("the vote is older than the last entry"));
     }

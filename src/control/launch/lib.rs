@@ -61,7 +61,7 @@ impl Component {
         }
     }
 
-    /// Rejects settings without effect. The component starts with them, because earlier releases accepted them.
+    /// Rejects settings without effect. The component starts with them, because an existing host may have them.
     pub fn check_effect(&self) -> Result<(), String> {
         match self {
             Self::KubeControllerManager(flags) => flags.check_effect(),

@@ -2,7 +2,7 @@
 //! by a constant `Row` in `catalog/GROUP.rs`.
 //!
 //! The rows are in Kubernetes' order of group and version preference. The API server decides which resources are
-//! enabled (`--runtime-config`). A kind keeps the storage version that it first had, so that earlier releases read it.
+//! enabled (`--runtime-config`). A kind keeps the storage version that it first had, so that a rollback can read it.
 
 use std::sync::{Arc, OnceLock};
 

@@ -129,8 +129,8 @@ pub fn prepare_status_update(resource: &Resource, new: &mut Object, old: &Object
 
 /// Validates a write to an object, or to its `subresource` if that is not empty. `old` is set on update.
 ///
-/// Errors that the old object already had do not block an update. Otherwise an object stored before a rule
-/// existed could never lose its last finalizer.
+/// Errors that the old object already had do not block an update. Otherwise a stored object that breaks
+/// a rule could never lose its last finalizer.
 fn validate(resource: &Resource, subresource: &str, new: &Object, old: Option<&Object>) -> Vec<FieldError> {
     let strategy = of(resource);
     let mut errors = meta::validate(resource, &|name| strategy.check_name(name), new, old);

@@ -75,7 +75,7 @@ pub(super) enum Rule {
     Change(fn(&Object, &Object, &mut Vec<FieldError>)),
 }
 
-/// Validates an object. An update is rejected only for new errors, so an object stored before a rule existed
+/// Validates an object. An update is rejected only for new errors, so a stored object that breaks a rule
 /// can still be updated and lose its last finalizer.
 pub(super) fn validate(rules: &[Check], new: &Object, old: Option<&Object>) -> Vec<FieldError> {
     let find = |object: &Object| {

@@ -58,7 +58,7 @@ impl Journal {
             return Ok(Vec::new());
         };
         let contents = self.store.contents().await?;
-        // A release without a journal has started these pods, perhaps long ago, and their layers must stay.
+        // These pods were started without the journal, perhaps long ago, and their layers must stay.
         if self.store.has_running_pods().await? {
             return folder.clear().map(|()| Vec::new());
         }

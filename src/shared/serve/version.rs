@@ -16,13 +16,13 @@ pub fn set_build(build: &str) {
     VERSION.get_or_init(|| format!("{KUBERNETES}+trireme.{build}"));
 }
 
-/// For example `v1.37.0+trireme.0.2.0.1a2b3c4`.
+/// For example `v1.37.0+trireme.1.0.0.1a2b3c4`.
 #[must_use]
 pub fn git_version() -> &'static str {
     VERSION.get().map_or(KUBERNETES, String::as_str)
 }
 
-/// The minor number of a version of Kubernetes, such as `v1.37.0+trireme.0.2.0`.
+/// The minor number of a version of Kubernetes, such as `v1.37.0+trireme.1.0.0`.
 #[must_use]
 pub fn minor_of(version: &str) -> Option<u16> {
     version.strip_prefix("v1.")?.split('.').next()?.parse().ok()

@@ -44,7 +44,7 @@ async fn format_2_is_restored() {
     assert!(lease.contains("granted with TTL(3600s)") && lease.contains("leased"), "{lease}");
 }
 
-/// Returns a cluster that is not started yet and whose folder holds the first release's files. Also returns
+/// Returns a cluster that is not started yet and whose folder holds the files of format 2. Also returns
 /// the keys stored in those files.
 async fn first_release(size: usize) -> (Cluster, Value) {
     let cluster = Cluster::new(size, "").await;

@@ -9,10 +9,6 @@ use api::meta::epoch::EPOCH_ANNOTATION;
 const HOLDER: &str = "spec.holderIdentity";
 /// The number of changes of holder, as counted by the clients.
 const TRANSITIONS: &str = "spec.leaseTransitions";
-/// The election Leases whose holders may be earlier Trireme builds that do not know the `EPOCH_ANNOTATION` annotation.
-/// Such a holder omits `leaseTransitions` from a new Lease, and reads its epoch from that field once the
-/// server has set it.
-const ELECTIONS: [&str; 2] = ["kube-system/kube-controller-manager", "kube-system/kube-scheduler"];
 
 /// Starts a new epoch when a Lease gets a new holder. The same transaction writes the epoch to the store key
 /// that fenced writes check. Once a Lease has had an epoch, every later holder starts a new one, even if the
@@ -34,10 +30,10 @@ pub(crate) async fn advance(
     }
     let requested = current.is_some() || new.annotation(EPOCH_ANNOTATION).is_some();
     let lease = format!("{}/{}", new.namespace(), new.name());
-    let uncounted = count.is_none() && (requested || ELECTIONS.contains(&lease.as_str()));
+    let uncounted = count.is_none() && requested;
     let key = fence::epoch_key(config, &lease);
     let (stored, _) = super::get(kv, &key).await?;
-    if stored.is_none() && !requested && !uncounted {
+    if stored.is_none() && !requested {
         return Ok(Extra::default());
     }
     let last = stored.as_ref().and_then(|kv| std::str::from_utf8(&kv.value).ok()?.parse::<i64>().ok());

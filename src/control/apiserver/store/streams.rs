@@ -21,7 +21,7 @@ const MAX_IDLE: usize = 4;
 /// The streams of one method on one connection.
 pub(super) struct Streams<Q, A> {
     idle: Mutex<Vec<Stream<Q, A>>>,
-    /// Whether the member reported the method as unimplemented, as etcd and earlier releases do.
+    /// Whether the member reported the method as unimplemented, as etcd does.
     unimplemented: AtomicBool,
 }
 

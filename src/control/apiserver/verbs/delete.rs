@@ -258,7 +258,7 @@ fn decide(
         if shorter && grace > 0 {
             let earlier_by = time::seconds(granted) - time::seconds(grace);
             let end = time::parse(begun).and_then(|end| end.checked_sub(earlier_by).ok()).unwrap_or(now);
-            // Release 0.2 stored ends that were not clamped.
+            // A stored end may not be clamped.
             let end = end.min(time::after(now, grace));
             // A period that is already over leaves the kubelet one second.
             let (end, grace) = if end < now { (now, 1) } else { (end, grace) };

@@ -307,7 +307,7 @@ impl Target<'_> {
         if r.webhook().is_some() && !r.is_storage() && is_moved() {
             return Ok(None);
         }
-        // Earlier releases wrote the fields in another order.
+        // The stored fields may have another order.
         let differs = |value: &Bytes| {
             value != stored && Object::from_slice(value).ok() != Object::from_slice(stored).ok()
         };

@@ -156,7 +156,7 @@ fn leaving_out_spec(is_left_out: bool, object: &mut Object, pass: impl FnOnce(&m
     object.0.extend(spec.map(|spec| ("spec".into(), spec)));
 }
 
-/// Validates an update. An object of an earlier release may lack a default that `new` has got, which must not
+/// Validates an update. A stored object may lack a default that `new` has got, which must not
 /// count as a change of an immutable field.
 fn validate(scope: &Scope<'_>, new: &Object, current: &Object) -> api::Result<()> {
     scope.validate(new, Some(current)).or_else(|status| {

@@ -99,8 +99,8 @@ impl Entry {
     }
 
     /// Like [`Entry::new`], for a change that an API server has just written. Objects of built-in kinds are
-    /// then in canonical form, so only the part that selectors need is parsed. A listed value may be in the form
-    /// of an earlier release.
+    /// then in canonical form, so only the part that selectors need is parsed. A listed value may be in any
+    /// form.
     pub(super) fn written(resource: &Resource, reader: &Selectables, key: &str, kv: &KeyValue) -> Self {
         let read = || {
             let selectable = reader.read(resource, &kv.value)?;

@@ -89,7 +89,7 @@ mod tests {
         let kv = Arc::new(Memory::new());
         let change = async |op| kv.txn(Txn { then: vec![op], ..Txn::default() }).await.unwrap();
         let key = |number: u64| format!("/registry/configmaps/a/{number:04}");
-        // Earlier releases stored empty maps.
+        // A stored object may have empty maps.
         let old = r#"{"kind":"ConfigMap","apiVersion":"v1","metadata":{"name":"n"},"data":{}}"#;
         for key in (0..=2 * PAGE_SIZE).map(key).chain(["/registry/other/x".to_owned()]) {
             change(Op::Put { key, value: old.into(), lease: 0 }).await;

@@ -118,7 +118,7 @@ pub(crate) fn same_template(a: &PodTemplateSpec, b: &PodTemplateSpec) -> bool {
         if let Some(labels) = value.pointer_mut("/metadata/labels").and_then(Value::as_object_mut) {
             labels.remove(HASH_LABEL);
         }
-        // Earlier releases stored templates without this default.
+        // A stored template may lack this default.
         let volumes = value.pointer_mut("/spec/volumes").and_then(Value::as_array_mut).into_iter().flatten();
         let claims = volumes.filter_map(|volume| volume.pointer_mut("/ephemeral/volumeClaimTemplate/spec"));
         for claim in claims.filter_map(Value::as_object_mut) {

@@ -432,7 +432,7 @@ fn nodes_with_another_kubelet_get_no_local_volumes() {
         check(&[("StorageClass", "local", class), ("Node", "n", node), (PVC, "a", claim)], shows, events);
     };
     let bound = ["claim a Bound pvc-uid-a", "volume pvc-uid-a Bound a"];
-    check(json!("n"), "v1.35.0+trireme.0.1.0", &bound, &["ProvisioningSucceeded"]);
+    check(json!("n"), "v1.37.0+trireme.1.0.0", &bound, &["ProvisioningSucceeded"]);
     let failed = "ProvisioningFailed: node n cannot hold volumes of trireme.io/local";
     check(json!("n"), "v1.34.3", &["claim a Pending"], &[failed]);
     let waits =

@@ -48,8 +48,8 @@ impl Resource {
     /// Prunes and defaults a custom resource by its own version's current schema, then converts it to
     /// `version` unless the CRD uses a webhook. Returns whether the object changed.
     ///
-    /// Objects of built-in kinds are only normalized, because other API servers and older releases may have
-    /// stored them in a different form.
+    /// Objects of built-in kinds are only normalized, because they may be stored
+    /// in a different form.
     pub fn convert(&self, object: &mut Object, version: &str) -> bool {
         let Some(shared) = &self.shared else {
             return self.schema.as_ref().is_some_and(|schema| schema.canonicalize(object));

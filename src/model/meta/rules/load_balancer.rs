@@ -90,7 +90,7 @@ fn ends(range: &str) -> Option<(IpAddr, IpAddr)> {
 }
 
 /// The addresses that a Service has from the pool, at most one of each family. They must also be in
-/// `status.loadBalancer`, because another controller, or an earlier release, replaces that and leaves the condition.
+/// `status.loadBalancer`, because another controller replaces that and leaves the condition.
 #[must_use]
 pub fn assigned(service: &Service) -> Vec<IpAddr> {
     let Some(status) = &service.status else { return Vec::new() };

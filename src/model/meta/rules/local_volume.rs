@@ -238,11 +238,7 @@ impl Disk {
         let status = node.status.as_ref();
         let size =
             status.and_then(|status| status.capacity.as_ref()?.get("ephemeral-storage")?.0.parse().ok());
-        // The annotation stays on a node that has gone back to a release without images.
-        let info = status.and_then(|status| status.node_info.as_ref());
-        let is_former = info.is_some_and(|info| info.kubelet_version.contains("+trireme.0.1."));
-        let space =
-            annotation(&node.metadata, SPACE).filter(|_| !is_former).and_then(|text| text.parse().ok());
+        let space = annotation(&node.metadata, SPACE).and_then(|text| text.parse().ok());
         Self {
             size: size.filter(|size: &Quantity| !size.is_zero()),
             space: space.map(|space: Quantity| space.value().unsigned_abs()),
@@ -393,16 +389,15 @@ mod tests {
 
     #[test]
     fn a_volume_is_an_image_where_the_kubelet_and_the_class_allow_it() {
-        let check = |version: &str, annotations, parameters| {
-            let status = json!({"nodeInfo": {"kubeletVersion": version}});
+        let check = |annotations, parameters| {
+            let status = json!({"nodeInfo": {"kubeletVersion": "v1.37.0+trireme.1.0.0.abc"}});
             let node =
                 from_value(json!({"metadata": {"annotations": annotations}, "status": status})).unwrap();
             Kind::for_new(&from_value(json!({"parameters": parameters})).unwrap(), Disk::of(&node))
         };
-        let (current, space) = ("v1.35.0+trireme.0.2.0.abc", || json!({SPACE: "5Gi"}));
-        assert_eq!(check(current, space(), json!({})), Kind::Image);
-        assert_eq!(check(current, json!({}), json!({})), Kind::Directory);
-        assert_eq!(check(current, space(), json!({"type": "directory"})), Kind::Directory);
-        assert_eq!(check("v1.35.0+trireme.0.1.0.abc", space(), json!({})), Kind::Directory);
+        let space = || json!({SPACE: "5Gi"});
+        assert_eq!(check(space(), json!({})), Kind::Image);
+        assert_eq!(check(json!({}), json!({})), Kind::Directory);
+        assert_eq!(check(space(), json!({"type": "directory"})), Kind::Directory);
     }
 }

@@ -272,7 +272,7 @@ impl StatusUpdate<'_> {
         }
         if let Some(index) = completed.first_common(&failed) {
             let why = format!("failedIndexes and completedIndexes overlap at index: {index}");
-            // The controller of an earlier release could store an index in both lists.
+            // A stored status may have an index in both lists.
             let [completed, failed] = parse(self.old);
             self.invalid_if(completed.first_common(&failed).is_none(), FAILED_INDEXES, &why);
         }

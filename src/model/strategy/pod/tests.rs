@@ -267,7 +267,7 @@ fn a_plain_update() {
             {"key": "a", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 1}]}),
     ));
     assert_eq!(old.i64_at("spec.terminationGracePeriodSeconds"), Some(1));
-    // Earlier releases stored a negative period.
+    // A stored period may be negative.
     old.set("spec.terminationGracePeriodSeconds", -1);
     let set = |path: &'static str, value: Value| move |pod: &mut Object| pod.set(path, value.clone());
     let container = |field: &'static str, value: Value| {

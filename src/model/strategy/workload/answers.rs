@@ -113,7 +113,7 @@ fn the_template_generation_counts_only_changes_of_the_template() {
     let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
     let volumes =
         json!([{"name": "v", "ephemeral": {"volumeClaimTemplate": {"metadata": {}, "spec": claim}}}]);
-    // An earlier release stored the claim without the default `volumeMode`.
+    // The stored claim lacks the default `volumeMode`.
     let old =
         changed(&accepted(sample("daemonset"), "", None), &json!({"spec.template.spec.volumes": volumes}));
     let update = |changes: Value| accepted(changed(&old, &changes), "", Some(&old));

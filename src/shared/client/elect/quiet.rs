@@ -33,7 +33,7 @@ pub(super) const RENEWAL_PERIOD: Duration = Duration::from_secs(60);
 /// The timeout of a connection to the holder, and the pause before the next.
 const CONNECT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Whether the Lease is quiet. A candidate of an earlier release keeps the annotation of the previous holder.
+/// Whether the Lease is quiet. A candidate of Kubernetes keeps the annotation of the previous holder.
 pub(super) fn is_quiet(lease: &Lease) -> bool {
     let marked = lease.metadata.annotations.as_ref().and_then(|all| all.get(QUIET_ANNOTATION));
     marked.is_some_and(|identity| identity == holder(lease))

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-/// Names in the form of [`comparable`]. There are none in the record of release 1.0.0.
+/// Names in the form of [`comparable`]. A record may have none.
 #[derive(Debug, Default)]
 pub(super) struct Written(pub(super) BTreeSet<String>);
 

@@ -273,7 +273,7 @@ async fn a_route_holds_the_names_that_it_inherits() {
     cluster.check(route("a.users.example.com"), TAKEN).await;
     cluster.check(route("a.apps.example.com"), ALLOWED).await;
 
-    // A tenant's own route without names, from an administrator or an earlier release.
+    // A tenant's own route without names, which an administrator has made or which is stored already.
     let own = |host: Value| gateway(&[json!({"name": "web", "hostname": host})]);
     cluster.check(named("main", own(json!("blog.example.com"))), ALLOWED).await;
     cluster.create(OWN, named("blog", heir(OWN, "web", backends()))).await;

@@ -1,4 +1,4 @@
-//! Objects that an earlier release stored and today's rules refuse: they can be read, updated, given a status
+//! Stored objects that today's rules refuse: they can be read, updated, given a status
 //! and deleted, and `/trireme/invalid` names them.
 
 use crate::common::{Api, call, wait::until};

@@ -102,7 +102,7 @@ fn reservation(service: &Service) -> Option<&Condition> {
     service.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == RESERVED)
 }
 
-/// The reserved ports that the Service still requests, each with the time of its reservation. Earlier releases wrote
+/// The reserved ports that the Service still requests, each with the time of its reservation. A status may have
 /// only addresses, which count for all ports and give no time.
 pub(super) fn reserved(service: &Service) -> BTreeMap<Port, Option<Timestamp>> {
     let requested = requested(service);

@@ -152,7 +152,7 @@ fn a_new_service_does_not_get_a_port_in_use() {
     );
     // A Service that cannot get all its ports takes none.
     check(80, with_ports(&[22, 80]), "");
-    // An earlier release has given the younger Service its addresses.
+    // The younger Service has addresses without ports.
     let mut served = created(EVENING);
     served["status"] = json!({"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}]}});
     check(80, served, "Service ns/other");

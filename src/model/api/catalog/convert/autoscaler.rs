@@ -1,8 +1,8 @@
 //! Converts HorizontalPodAutoscalers between `autoscaling/v2` and `v1`.
 //!
 //! Version 1 has fields only for the CPU utilization. Annotations carry the other metrics, the behavior and
-//! the conditions, as the same JSON text as in Kubernetes. The annotations of earlier Trireme releases, which
-//! held the fields of version 2, are still read.
+//! the conditions, as the same JSON text as in Kubernetes. Annotations that hold the fields of version 2
+//! are read too.
 
 use meta::Object;
 use serde_json::{Map, Value, json};

@@ -1,5 +1,4 @@
-//! Types and fields that Kubernetes has removed. They stay in the table, because Trireme serves everything that
-//! an earlier release has served.
+//! Types and fields that Kubernetes has removed. They stay in the table, because stored objects may have them.
 
 use std::collections::BTreeMap;
 

@@ -104,7 +104,8 @@ pub async fn permission_is_asked_for(api: Api) {
 pub async fn an_epoch_fences_writes(api: Api) {
     let leases = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
     let lease = |holder: &str| {
-        json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "kube-scheduler"},
+        json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
+            "metadata": {"name": "kube-scheduler", "annotations": {"trireme.local/epoch": ""}},
             "spec": {"holderIdentity": holder, "leaseDurationSeconds": 2}})
     };
     let made = parse(&api.call("POST", leases, JSON, &lease("a").to_string()).await.1);
@@ -140,7 +141,7 @@ pub async fn an_epoch_fences_writes(api: Api) {
     assert_eq!(holds("app", "c", 4, json!({"trireme.local/epoch": ""})).await, "0");
     assert_eq!(holds("app", "c", 4, json!({"trireme.local/epoch": "9"})).await, "0");
     assert_eq!(holds("app", "d", 5, json!({})).await, "1");
-    assert_eq!(holds("kube-scheduler", "d", 0, json!({})).await, Value::Null);
+    assert_eq!(holds("kube-scheduler", "d", 0, json!({})).await, "2");
     let fenced = [("content-type", JSON), ("trireme-epoch", "kube-system/kube-scheduler=1")];
     assert_eq!(call(&api.admin, "POST", MAPS, &fenced, &configmap("two")).await.0, 409);
     api.stop().await;

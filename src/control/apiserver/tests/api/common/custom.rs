@@ -452,7 +452,7 @@ pub async fn established_means_everywhere(one: Api, other: Api) {
     one.stop().await;
 }
 
-/// Earlier releases stored fields in alphabetical order, so `data` came before `metadata`. A no-op patch must
+/// A stored object may have its fields in alphabetical order, with `data` before `metadata`. A no-op patch must
 /// not rewrite such an object.
 pub async fn the_order_of_stored_fields_is_no_change(kv: Arc<dyn Kv>) {
     let (api, group) = (Api::start(kv.clone(), &[]).await, "order.example.com");

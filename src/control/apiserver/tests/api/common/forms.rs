@@ -235,7 +235,7 @@ pub async fn a_pod_stored_without_a_default(kv: Arc<dyn Kv>) {
     api.stop().await;
 }
 
-/// Objects that other writers or older versions stored in another form are served in canonical form. A no-op
+/// Objects that are stored in another form are served in canonical form. A no-op
 /// update does not rewrite them.
 pub async fn other_forms_in_the_store(kv: Arc<dyn Kv>) {
     let api = Api::start(kv.clone(), &[]).await;
