@@ -11,6 +11,7 @@ mod tests;
 use crate::{backoff::jittered, history};
 use http::{Request, Response, StatusCode, header::RETRY_AFTER};
 use kube::client::Body;
+use meta::rules::local_volume::REASON_HEADER;
 use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep};
@@ -36,6 +37,8 @@ pub(crate) fn temporary<B>(response: &Response<B>) -> Option<&'static str> {
             "it has an older history than this host has seen: run trireme doctor on its master. If the last restore or \
              recovery was given up, trireme recover --keep-history there makes hosts obey it again (503)",
         ),
+        // A kubelet's missing disk does not return within seconds.
+        StatusCode::SERVICE_UNAVAILABLE if response.headers().contains_key(REASON_HEADER) => None,
         StatusCode::SERVICE_UNAVAILABLE => Some("its store or an extension API is unavailable (503)"),
         StatusCode::GATEWAY_TIMEOUT => Some("requests time out (504)"),
         _ => None,

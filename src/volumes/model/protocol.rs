@@ -2,6 +2,7 @@
 //!
 //! Data leave only by POST, so that, as for exec, `get nodes/proxy` is not enough.
 
+pub use meta::rules::local_volume::REASON_HEADER;
 use std::fmt;
 
 use jiff::Timestamp;
@@ -41,8 +42,6 @@ pub mod route {
 
 /// The header of an export that is `true` if pods can change the files while they are read.
 pub const IN_USE_HEADER: &str = "trireme-in-use";
-/// The header with the name of a [`Refusal`].
-pub const REASON_HEADER: &str = "trireme-reason";
 
 /// The query of a request about a folder. It is displayed with its `?`.
 #[derive(Clone, Debug, Default, Deserialize)]

@@ -27,6 +27,8 @@ pub const BACKUPS: &str = "trireme.io/local-volume-backups";
 pub const ALL_CLAIMS: &str = "all";
 /// The value of [`BACKUPS`] for the claims that have asked for backups.
 pub const ANNOTATED_CLAIMS: &str = "annotated";
+/// The header in which a kubelet names its reason to refuse a request about a volume.
+pub const REASON_HEADER: &str = "trireme-reason";
 /// Annotation of a claim: the time between its backups. Zero turns them off.
 pub const BACKUP_INTERVAL: &str = "trireme.io/backup-interval";
 /// Annotation of a volume: the UID of its first claim. The kubelet creates the folder only for that claim.

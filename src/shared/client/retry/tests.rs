@@ -128,3 +128,10 @@ fn an_outage_is_logged_at_intervals_and_at_its_end() {
     assert_eq!(logged(80..85, false), [70]);
     assert_eq!([logged(85..90, true), logged(90..95, false)], [[0; 0]; 2], "too soon after the last warning");
 }
+
+#[test]
+fn a_kubelets_refusal_is_not_repeated() {
+    let unavailable = || Response::builder().status(StatusCode::SERVICE_UNAVAILABLE);
+    assert!(temporary(&unavailable().body(()).unwrap()).is_some());
+    assert_eq!(temporary(&unavailable().header(REASON_HEADER, "NotMounted").body(()).unwrap()), None);
+}
