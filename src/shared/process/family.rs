@@ -48,6 +48,8 @@ impl Family {
             stopped.extend(found);
         }
         stopped.retain(|one| send(one, Signal::KILL));
+        // The search finds nothing while this process has no free file descriptor.
+        let _ = kill_process(Pid::from_child(&self.0), Signal::KILL);
         Killed(stopped)
     }
 }

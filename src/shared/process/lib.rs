@@ -1,7 +1,8 @@
 //! Runs other programs, each with a time limit. `tests/tidy/programs.rs` lists the few long-lived children without one.
 //!
 //! Invariants:
-//! - A program is killed together with its descendants, and the call returns only after all have exited.
+//! - A program is killed together with its descendants, and a blocking call returns only after all have exited. An
+//!   asynchronous one returns after the signal, so its limit also holds if they wait for a disk.
 //! - It stays in the caller's process group, so Ctrl-C reaches it, and it can ask on the terminal.
 //! - Its input and both outputs flow at the same time, so a full pipe never blocks it.
 
@@ -102,7 +103,7 @@ impl Program {
 
     /// As [`Self::output`], but kills the program as soon as `check` fails, which is also called after its end.
     pub fn output_while<E: From<Error>>(self, check: impl Fn() -> Result<(), E>) -> Result<Output, E> {
-        Supervisor::spawn(self)?.wait(check)
+        Supervisor::spawn(self)?.wait(check, |done| done)
     }
 
     /// As [`Self::output`]. The program is killed when the future is dropped.

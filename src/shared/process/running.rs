@@ -30,7 +30,6 @@ enum Event {
     ErrorLine(String),
     /// The standard error has ended, and the program has exited.
     Exited(ExitStatus),
-    /// The program's input stays open until the program is killed.
     Broken(io::Error, Option<ChildStdin>),
 }
 
@@ -41,6 +40,8 @@ pub(crate) struct Supervisor {
     sender: SyncSender<Event>,
     limit: Limit,
     output: Output,
+    /// The input whose source has failed. It stays open until the program is killed.
+    broken_input: Option<ChildStdin>,
 }
 
 impl Supervisor {
@@ -57,7 +58,7 @@ impl Supervisor {
         let stderr = child.stderr.take();
         let (sender, events) = sync_channel(MAX_QUEUED_EVENTS);
         let output = Output { command: name, ..Output::default() };
-        let own = Self { family: Arc::new(Family(child)), events, sender, limit, output };
+        let own = Self { family: Arc::new(Family(child)), events, sender, limit, output, broken_input: None };
         own.on_thread(move |events| read_output(stdout, events))?;
         own.on_thread(move |events| read_errors(stderr, is_harmless, events).and_then(|()| exit(pid)))?;
         if let Some((reader, mut pipe)) = input {
@@ -79,17 +80,35 @@ impl Supervisor {
                 .unwrap_or_else(|error| Some(Event::Broken(error, None)))
                 .map(|last| events.send(last))
         };
-        thread::Builder::new().name("program".into()).spawn(run).map(drop).map_err(|error| self.broken(error))
+        let spawned = thread::Builder::new().name("program".into()).spawn(run);
+        spawned.map(drop).map_err(|error| self.broken(error)).inspect_err(|_| self.family.kill().wait())
     }
 
-    /// Kills the program, and returns the error.
     fn broken(&self, source: io::Error) -> Error {
-        self.family.kill().wait();
         Error::Exchange { command: self.output.command.clone(), source }
     }
 
+    /// Gives the result to `report`, and then waits for the killed processes, which a disk can hold for ever.
+    pub(crate) fn wait<E: From<Error>, T>(
+        mut self,
+        check: impl Fn() -> Result<(), E>,
+        report: impl FnOnce(Result<Output, E>) -> T,
+    ) -> T {
+        if let Err(error) = self.watch(&check) {
+            let killed = self.family.kill();
+            drop(self.broken_input.take());
+            let reported = report(Err(error));
+            killed.wait();
+            return reported;
+        }
+        let Self { family, output, .. } = self;
+        // Otherwise the drop of a `Running` would kill the daemons that the program has started.
+        drop(family);
+        report(check().map(|()| output))
+    }
+
     /// Helpers hold the pipes too, so their end means that all have exited.
-    pub(crate) fn wait<E: From<Error>>(mut self, check: impl Fn() -> Result<(), E>) -> Result<Output, E> {
+    fn watch<E: From<Error>>(&mut self, check: &impl Fn() -> Result<(), E>) -> Result<(), E> {
         let mut period = Period { begun: Instant::now(), bytes_before: 0 };
         let mut checked = Instant::now();
         let mut is_closed = false;
@@ -107,16 +126,19 @@ impl Supervisor {
                     self.output.status = status;
                     has_exited = true;
                 }
-                Ok(Event::Broken(error, _input)) => return Err(self.broken(error).into()),
+                Ok(Event::Broken(error, input)) => {
+                    self.broken_input = input;
+                    return Err(self.broken(error).into());
+                }
                 Err(_) => {}
             }
             if checked.elapsed() >= CHECK_INTERVAL && !(is_closed && has_exited) {
                 checked = Instant::now();
-                let verdict = check().and_then(|()| Ok(self.check_limit(&mut period)?));
-                verdict.inspect_err(|_| self.family.kill().wait())?;
+                check()?;
+                self.check_limit(&mut period)?;
             }
         }
-        check().map(|()| self.output)
+        Ok(())
     }
 
     fn check_limit(&self, period: &mut Period) -> Result<()> {
@@ -201,20 +223,20 @@ impl Running {
         let family = Arc::downgrade(&supervisor.family);
         let command = supervisor.output.command.clone();
         let (sender, result) = oneshot::channel();
-        let wait = move || drop(sender.send(supervisor.wait(|| Ok(()))));
+        let wait = move || supervisor.wait(|| Ok::<(), Error>(()), |done| drop(sender.send(done)));
         match thread::Builder::new().name("program".into()).spawn(wait) {
             Ok(thread) => Ok(Self { family, supervisor: Some(thread), result, command }),
             Err(source) => Err(Error::Exchange { command, source }),
         }
     }
 
-    /// Waits for the end, whatever the exit status.
+    /// Waits for the end, whatever the exit status, or for the kill.
     pub async fn ended(mut self) -> Result<Output> {
         let result = (&mut self.result).await;
         result.map_err(|_| self.lost())?
     }
 
-    /// As [`Self::ended`], but blocks.
+    /// Blocks until all its processes have exited.
     pub fn wait(mut self) -> Result<Output> {
         let _ = self.supervisor.take().map(JoinHandle::join);
         self.result.try_recv().map_err(|_| self.lost())?

@@ -147,3 +147,16 @@ async fn an_asynchronous_caller_gets_the_same_output() {
     let done = running.ended().await.unwrap();
     assert_eq!((&*text, &*done.errors, done.status.code()), ("a", "b\n", Some(2)));
 }
+
+#[tokio::test]
+async fn only_a_late_program_loses_its_daemon() {
+    let daemon = "sleep 600 >/dev/null 2>&1 & echo $!";
+    let pid = shell(daemon, Limit::BRIEF).in_own_group().output_async().await.unwrap().text();
+    let process = procfs::process::Process::new(pid.trim().parse().unwrap()).unwrap();
+    assert!(!matches!(process.stat().unwrap().state, 'T' | 'Z'));
+    shell(&format!("kill {pid}"), Limit::BRIEF).run().unwrap();
+
+    let (mut pipe, running) = shell("sleep 600 & wait", Limit::Total(SHORT)).start_piped_async().unwrap();
+    assert!(matches!(running.ended().await, Err(Error::Late { .. })));
+    assert_eq!(tokio::io::AsyncReadExt::read(&mut pipe, &mut [0_u8; 1]).await.unwrap(), 0);
+}
