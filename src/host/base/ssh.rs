@@ -108,6 +108,9 @@ fn finish(program: Program, input: impl Read + Send + 'static) -> Result<String>
     let done = program.input_from(input).output()?;
     match done.text().split_once(MARK) {
         Some((_, output)) if done.status.success() => Ok(output.into()),
+        Some(_) if done.errors.lines().all(|line| line.is_empty() || line == CALLS_SUDO) => {
+            Err(Error::Refused(format!("{} has failed without a message ({})", done.command, done.status)))
+        }
         Some(_) => Err(failure(&done.errors, &[])),
         None => Err(failure(&done.errors, &REMEDIES)),
     }
@@ -203,6 +206,12 @@ mod tests {
         assert_eq!(error("whole"), "whole");
         assert!(error("who").contains("FAILED"));
         assert_eq!(folder.path().read_dir().unwrap().count(), 0);
+    }
+
+    #[test]
+    fn a_silent_failure_has_its_status() {
+        let error = run_here("exit 3", io::empty()).unwrap_err().to_string();
+        assert_eq!(error, "the script has failed without a message (exit status: 3)");
     }
 
     #[test]

@@ -30,7 +30,6 @@ use machine::{
     sources,
 };
 use pki::Kubeconfig;
-use process::Limit;
 use tokio::runtime::Handle;
 
 /// How long a starting master waits for its address, which DHCP may assign late.
@@ -100,14 +99,14 @@ fn halt(setup: &Setup, reason: Error) -> Error {
     }
     tracing::error!("{reason}");
     // Units that this host does not have make systemctl fail.
-    let _ = process::output("systemctl", &["stop", KEEPALIVED_UNIT, HAPROXY_UNIT], Limit::BRIEF);
+    let _ = exec::systemctl(&["stop", KEEPALIVED_UNIT, HAPROXY_UNIT]);
     let mut own = vec!["stop"];
     own.extend(Unit::of(&setup.host).iter().map(|unit| unit.name()));
     if setup.host.is_master_node() && copies::kubelet_runs() {
-        let _ = process::output("systemctl", &["stop", Unit::MasterKubelet.name()], Limit::BRIEF);
+        let _ = exec::systemctl(&["stop", Unit::MasterKubelet.name()]);
         let _ = NodeRuntime::of(&setup.host).remove_pods();
     }
-    let _ = process::output("systemctl", &own, Limit::BRIEF);
+    let _ = exec::systemctl(&own);
     reason
 }
 
