@@ -102,7 +102,11 @@ impl SnapshotFile {
             file.read_exact(&mut expected).map_err(read)?;
             if expected != found {
                 let path = path.into();
-                return Err(BackupError::WrongHash { path, expected: hex(&expected), found: hex(&found) });
+                return Err(BackupError::WrongHash {
+                    path,
+                    expected: hex::encode(expected),
+                    found: hex::encode(found),
+                });
             }
         }
         let hash = u32::from_be_bytes([found[0], found[1], found[2], found[3]]);
@@ -182,10 +186,6 @@ fn digest(file: &mut File, body: u64) -> io::Result<[u8; HASH_LEN as usize]> {
     }
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -220,9 +220,9 @@ mod tests {
             "00000015 02000301 05 7374617465 0a 02 00 00 0000 fb5802 0e 00",
             "00000003 02 01 02"
         );
-        assert_eq!(hex(&bytes[..68]), expect.replace(' ', ""));
+        assert_eq!(hex::encode(&bytes[..68]), expect.replace(' ', ""));
         assert_eq!(bytes.len(), 512 + 32);
-        assert_eq!(hex(&Sha256::digest(&bytes[..512])), hex(&bytes[512..]));
+        assert_eq!(hex::encode(Sha256::digest(&bytes[..512])), hex::encode(&bytes[512..]));
     }
 
     fn parts() -> impl Strategy<Value = Vec<(&'static str, Items)>> {

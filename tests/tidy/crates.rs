@@ -26,8 +26,9 @@ const LAYERS: &[(&str, &[&str])] = &[
 /// restricted.
 const ARROWS: &[(&str, &[&str])] = &[
     // Layers that components share.
-    ("src/model/meta", &[]),
-    ("src/model/api", &["meta"]),
+    ("src/model/go-duration", &[]),
+    ("src/model/meta", &["go-duration"]),
+    ("src/model/api", &["go-duration", "meta"]),
     ("src/model/strategy", &["api"]),
     ("src/control/encryption", &["api", "serve", "strategy"]),
     ("src/volumes/model", &["meta"]),
@@ -37,7 +38,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("src/shared/platform", &[]),
     ("src/shared/ping", &[]),
     ("src/shared/process", &[]),
-    ("src/shared/serve", &["platform"]),
+    ("src/shared/serve", &["go-duration", "platform"]),
     ("src/shared/client", &["meta", "platform", "serve"]),
     // Components. Only the API server and the operator's commands reach the store.
     ("raft", &["etcd", "platform", "serve"]),

@@ -154,7 +154,7 @@ fn uri(text: &str) -> bool {
 /// Go's durations (`1h30m`, `-1.5s`), and any number with a unit in words (`3 days`).
 fn duration(text: &str) -> bool {
     let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
-    unsigned == "0" || meta::time::duration_seconds(unsigned).is_some() || in_words(text)
+    unsigned == "0" || go_duration::seconds(unsigned).is_some() || in_words(text)
 }
 
 /// Decodes a string of the format `byte`.

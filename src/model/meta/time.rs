@@ -1,5 +1,5 @@
 //! Timestamps in the API's format: RFC 3339 in UTC, to the second (`metav1.Time`) or microsecond
-//! (`metav1.MicroTime`). Also durations, as Go writes them and as kubectl shows them.
+//! (`metav1.MicroTime`). Also durations as kubectl shows them.
 
 use std::time::Duration;
 
@@ -58,21 +58,6 @@ pub fn parse(text: &str) -> Option<Timestamp> {
 pub fn zone(name: &str) -> Option<TimeZone> {
     let zones = [tz::db().get(name), TimeZoneDatabase::bundled().get(name)];
     zones.into_iter().flatten().find(|zone| zone.iana_name() == Some(name))
-}
-
-/// Parses an unsigned Go duration (`1h30m`, `1.5s`) to seconds. Every number needs a unit.
-pub fn duration_seconds(text: &str) -> Option<f64> {
-    const UNITS: &[(&str, f64)] =
-        &[("ns", 1e-9), ("us", 1e-6), ("µs", 1e-6), ("ms", 1e-3), ("s", 1.0), ("m", 60.0), ("h", 3600.0)];
-    let (mut rest, mut sum) = (text, 0.0);
-    while !rest.is_empty() {
-        let (number, tail) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit() && c != '.')?);
-        let (unit, tail) = tail.split_at(tail.find(|c: char| !c.is_alphabetic()).unwrap_or(tail.len()));
-        let (_, seconds) = UNITS.iter().find(|(name, _)| *name == unit)?;
-        sum += number.parse::<f64>().ok()? * seconds;
-        rest = tail;
-    }
-    (!text.is_empty()).then_some(sum)
 }
 
 /// A duration in seconds as kubectl shows ages: `5s`, `2m30s`, `10m`, `3h20m`, `10h`, `4d2h`, `30d`, `2y10d`.

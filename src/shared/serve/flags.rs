@@ -50,36 +50,10 @@ pub fn file<T: DeserializeOwned + Default>(path: Option<&Path>) -> Result<T, Con
 
 /// A duration as Go writes it: `10s`, `1m30s`, `1.5h`, `500ms`, `0`. Negative durations are refused.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    if text == "0" {
-        return Ok(Duration::ZERO);
-    }
-    let invalid = || format!("time: invalid duration \"{text}\": expected for example 10s, 1m30s or 500ms");
-    let mut rest = text;
-    let mut total = 0.0;
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or_else(invalid)?;
-        let number: f64 = rest[..digits].parse().map_err(|_| invalid())?;
-        rest = &rest[digits..];
-        let unit = rest.find(|c: char| c.is_ascii_digit()).unwrap_or(rest.len());
-        total += number * seconds(&rest[..unit]).ok_or_else(invalid)?;
-        rest = &rest[unit..];
-    }
-    if text.is_empty() {
-        return Err(invalid());
-    }
-    Duration::try_from_secs_f64(total).map_err(|_| invalid())
-}
-
-fn seconds(unit: &str) -> Option<f64> {
-    Some(match unit {
-        "ns" => 1e-9,
-        "us" | "µs" => 1e-6,
-        "ms" => 1e-3,
-        "s" => 1.0,
-        "m" => 60.0,
-        "h" => 3600.0,
-        _ => return None,
-    })
+    let seconds = if text == "0" { Some(0.0) } else { go_duration::seconds(text) };
+    let parsed = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    parsed
+        .ok_or_else(|| format!("time: invalid duration \"{text}\": expected for example 10s, 1m30s or 500ms"))
 }
 
 #[cfg(test)]

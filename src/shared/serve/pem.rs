@@ -1,7 +1,7 @@
 //! Loads certificates and keys from PEM files, and writes certificates as PEM.
 
 use crate::Error;
-use base64::{Engine, prelude::BASE64_STANDARD};
+use pem::{EncodeConfig, LineEnding, Pem};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use std::path::Path;
 
@@ -46,9 +46,7 @@ pub fn encode(certificate: &[u8]) -> String {
 /// A PEM block with a label, such as `EC PRIVATE KEY`.
 #[must_use]
 pub fn encode_as(label: &str, der: &[u8]) -> String {
-    // 48 bytes make a line of 64 characters.
-    let lines: String = der.chunks(48).map(|line| BASE64_STANDARD.encode(line) + "\n").collect();
-    format!("-----BEGIN {label}-----\n{lines}-----END {label}-----\n")
+    pem::encode_config(&Pem::new(label, der), EncodeConfig::new().set_line_ending(LineEnding::LF))
 }
 
 /// Reads a PEM file. `what` names the expected content for the error message.

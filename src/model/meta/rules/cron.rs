@@ -181,7 +181,7 @@ fn rule(text: &str) -> Result<Rule, String> {
 
 /// Parses a Go duration (`1h30m`, `90s`) to seconds, with a minimum of one.
 fn parse_interval(duration: &str) -> Option<i64> {
-    let seconds = crate::time::duration_seconds(duration).filter(|_| duration.is_ascii())?;
+    let seconds = go_duration::seconds(duration).filter(|_| duration.is_ascii())?;
     // Cap at about a century, which is effectively never and cannot overflow.
     Some(seconds.clamp(1.0, 3e9) as i64)
 }
