@@ -37,7 +37,7 @@ use process::Limit;
 pub use plan::Goal;
 use plan::{Action, Observed};
 pub use render::certificates;
-use render::{Description, Facts};
+use render::{Description, Facts, Reader};
 pub use runtime::Stage;
 use system::System;
 pub use system::{Lock, STATE_DIR, state_lock};
@@ -80,10 +80,16 @@ fn execute(machine: &mut impl Machine, setup: &Setup, goal: Goal<'_>) -> Result<
     let mut kept = Vec::new();
     // The programs that this run has put into the journal, and for which it has changed nothing yet.
     let mut unchanged = Vec::new();
-    for action in plan_on(machine, setup, goal)? {
+    let planned = plan_on(machine, setup, goal)?;
+    let restarts_docker = planned.contains(&Action::Reload(Reader::Docker));
+    for action in planned {
         let action = match action {
             Action::Update(file) if kept.contains(&file.path) => continue,
             Action::Reload(reader) if unchanged.contains(&reader) => Action::Unmark(reader),
+            // The restart that follows reads both files.
+            Action::Reload(Reader::IdleDocker) if restarts_docker && !unchanged.contains(&Reader::Docker) => {
+                Action::Unmark(Reader::IdleDocker)
+            }
             other => other,
         };
         if let Action::MarkStale(reader) = action {
@@ -93,8 +99,11 @@ fn execute(machine: &mut impl Machine, setup: &Setup, goal: Goal<'_>) -> Result<
             unchanged.retain(|reader| !action.concerns(*reader));
             continue;
         };
-        if let Action::Stop(unit) = action {
-            kept.push(units::file(unit));
+        match action {
+            Action::Stop(unit) => kept.push(units::file(unit)),
+            // A containerd that does not run shows no pods, so their cgroup driver would change.
+            Action::Start(_) => return outcome.and(Err(error)),
+            _ => {}
         }
         if action.is_optional() || outcome.is_err() {
             warn(Err(error));
@@ -115,12 +124,17 @@ fn actions(setup: &Setup, goal: Goal<'_>) -> Result<Vec<Action>> {
 /// The lines of those actions, for `--dry-run`. Fails if the plan does.
 pub fn preview(setup: &Setup, goal: Goal<'_>) -> Result<Vec<String>> {
     let actions = actions(setup, goal)?;
-    match actions.iter().find(|action| matches!(action, Action::Refuse(_))) {
-        Some(Action::Refuse(why)) if matches!(goal, Goal::Runtime(Stage::Setup, _)) => {
-            Err(Error::Refused(why.clone()))
-        }
-        _ => Ok(actions.iter().filter_map(Action::describe).collect()),
+    match (goal, actions.first()) {
+        (Goal::Runtime(Stage::Setup, _), Some(Action::Refuse(why))) => Err(Error::Refused(why.clone())),
+        _ => Ok(describe(&actions)),
     }
+}
+
+/// Two restarts of Docker are performed as one.
+fn describe(actions: &[Action]) -> Vec<String> {
+    let mut lines: Vec<String> = actions.iter().filter_map(Action::describe).collect();
+    lines.dedup();
+    lines
 }
 
 /// The lines of [`Goal::Running`], and of what the kubelet's unit changes if that starts it with `options`.
@@ -129,7 +143,7 @@ pub fn preview_start(setup: &Setup, restarts: &[Unit], options: &Options) -> Res
     if all.iter().any(Action::starts_kubelet) {
         all.extend(actions(setup, Goal::Runtime(Stage::Start, options))?);
     }
-    Ok(all.iter().filter_map(Action::describe).collect())
+    Ok(describe(&all))
 }
 
 /// The files, modules and sysctls in which this host differs from its description; none while a command changes it.

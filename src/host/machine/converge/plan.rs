@@ -340,10 +340,9 @@ impl Planner<'_> {
     }
 
     fn reload_all(&mut self) {
-        let stale = std::mem::take(&mut self.stale);
-        for &reader in &stale {
+        for reader in std::mem::take(&mut self.stale) {
             let is_due = match reader {
-                Reader::IdleDocker => self.observed.is_docker_idle && !stale.contains(&Reader::Docker),
+                Reader::IdleDocker => self.observed.is_docker_idle,
                 Reader::Unit(unit) => {
                     self.observed.active.contains(unit) && !self.wanted.stopped.contains(&unit)
                 }

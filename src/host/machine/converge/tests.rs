@@ -18,7 +18,7 @@ use super::{
 };
 
 fn lines(model: &Model, setup: &Setup, goal: Goal<'_>) -> Vec<String> {
-    plan_on(model, setup, goal).unwrap().iter().filter_map(Action::describe).collect()
+    describe(&plan_on(model, setup, goal).unwrap())
 }
 
 fn master_with_virtual_ip() -> Setup {

@@ -1,7 +1,11 @@
 //! A node's runtime, the kubelet's first files and a master's certificates, on a modelled machine.
 
 use host_config::{
-    components::Role, options::Options, paths::ROOT_KUBECONFIG, runtime::Runtime, setup::Setup,
+    components::Role,
+    options::Options,
+    paths::{ROOT_KUBECONFIG, RUNTIME_PROXY_FILE},
+    runtime::Runtime,
+    setup::Setup,
 };
 
 use super::{assert_resumes, lines};
@@ -123,6 +127,34 @@ fn the_limits_of_logs_stop_no_container_and_that_of_files_restarts_containerd() 
     let (setup, mut containerd) = node(Runtime::Containerd, &none);
     containerd.has_former_limit = true;
     assert_eq!(assert_resumes(&containerd, &setup, goal).restarts, 1);
+}
+
+#[test]
+fn docker_restarts_once_for_its_limits_whether_or_not_its_proxy_can_be_written() {
+    let (setup, mut model) = node(Runtime::Docker, &options(PROXY));
+    model.put(DAEMON_FILE, "{}");
+    let other = options("https-proxy: http://other.test");
+    let goal = Goal::Runtime(Stage::Start, &other);
+    let write_proxy = format!("write {RUNTIME_PROXY_FILE}");
+    let expect = [write_proxy.clone(), format!("write {DAEMON_FILE}"), "restart Docker".to_owned()];
+    assert_eq!(lines(&model, &setup, goal), expect);
+    assert_eq!(assert_resumes(&model, &setup, goal).restarts, 1);
+
+    model.failing = Some(write_proxy);
+    assert!(model.converge(&setup, goal).is_err());
+    assert_eq!(model.restarts, 1);
+    assert_eq!(model.runtime_files, model.files_of_runtime());
+}
+
+#[test]
+fn a_containerd_that_does_not_start_keeps_its_cgroup_driver() {
+    let mut setup = Setup::example(Role::Worker);
+    setup.host.runtime = Runtime::Containerd;
+    let mut model = Model::default();
+    model.put(FILE, OPERATORS);
+    model.failing = Some("enable and start containerd.service".into());
+    assert!(model.converge(&setup, Goal::Runtime(Stage::Setup, &Options::default())).is_err());
+    assert_eq!(model.text(FILE), OPERATORS);
 }
 
 #[test]
