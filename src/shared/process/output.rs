@@ -13,7 +13,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 /// The reason why a program has not done its work.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// It could not be started.
+    /// The program could not be started.
     #[error("cannot run {program}: is its package installed, and its folder in PATH?")]
     Start {
         /// The program.
@@ -21,7 +21,7 @@ pub enum Error {
         /// The cause.
         source: io::Error,
     },
-    /// It has reported a failure.
+    /// The program has reported a failure.
     #[error("{command} failed: {message}")]
     Failed {
         /// The command line, or its name.
@@ -29,7 +29,7 @@ pub enum Error {
         /// The program's messages, shortened.
         message: String,
     },
-    /// It has exceeded its limit, and was killed.
+    /// The program has exceeded its limit, and was killed.
     #[error(
         "{command} was killed: {limit}. Check the disk, server or service that it waits for, and try again"
     )]
@@ -41,7 +41,7 @@ pub enum Error {
         /// Both its outputs until then.
         printed: String,
     },
-    /// Its input, its output or its exit status could not be read.
+    /// The input, the output or the exit status could not be read.
     #[error("cannot exchange data with {command}")]
     Exchange {
         /// The command line, or its name.

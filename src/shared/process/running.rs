@@ -3,6 +3,7 @@
 use std::{
     io::{self, BufRead, BufReader, Read, Write},
     os::unix::process::ExitStatusExt,
+    panic::{AssertUnwindSafe, catch_unwind},
     process::{ChildStderr, ChildStdin, ChildStdout, ExitStatus},
     sync::{
         Arc, Weak,
@@ -166,7 +167,9 @@ struct Period {
 
 fn feed(reader: impl Read, pipe: &mut ChildStdin) -> io::Result<()> {
     // A program that stops reading says why.
-    for_each_chunk(reader, |chunk| pipe.write_all(chunk).is_ok())
+    let copy = AssertUnwindSafe(|| for_each_chunk(reader, |chunk| pipe.write_all(chunk).is_ok()));
+    // Unwinding would close the pipe, which the program would take for the end.
+    catch_unwind(copy).unwrap_or_else(|_| Err(io::Error::other("the source of the input has panicked")))
 }
 
 fn read_output(pipe: Option<ChildStdout>, events: &SyncSender<Event>) -> io::Result<Option<Event>> {

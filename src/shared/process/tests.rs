@@ -99,13 +99,22 @@ fn only_progress_extends_a_stall_limit() {
 
 #[test]
 fn a_program_never_sees_the_end_of_an_input_that_has_failed() {
+    struct Panics;
+    impl Read for Panics {
+        fn read(&mut self, _: &mut [u8]) -> std::io::Result<usize> {
+            panic!("a bug in the source")
+        }
+    }
     let folder = tempfile::tempdir().unwrap();
     // A directory cannot be read.
-    let input = b"part".chain(fs::File::open(folder.path()).unwrap());
-    let script =
-        shell("cat; touch complete", Limit::BRIEF).with(|command| command.current_dir(folder.path()));
-    assert!(matches!(script.input_from(input).run(), Err(Error::Exchange { .. })));
-    assert!(!folder.path().join("complete").exists());
+    let sources: [Box<dyn Read + Send>; 2] =
+        [Box::new(fs::File::open(folder.path()).unwrap()), Box::new(Panics)];
+    for source in sources {
+        let script =
+            shell("cat; touch complete", Limit::BRIEF).with(|command| command.current_dir(folder.path()));
+        assert!(matches!(script.input_from(b"part".chain(source)).run(), Err(Error::Exchange { .. })));
+        assert!(!folder.path().join("complete").exists());
+    }
 }
 
 #[test]

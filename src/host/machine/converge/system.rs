@@ -250,7 +250,7 @@ fn reload(reader: Reader, host: &Host) -> Result<()> {
     match reader {
         Reader::Systemd => systemctl(&["daemon-reload"]),
         Reader::Unit(unit) => systemctl(&["try-reload-or-restart", unit]),
-        // Its containers keep running. Some of Docker's units require it, and a restart of Docker would stop theirs.
+        // The containers keep running. Some of Docker's units require it, and a restart of Docker would stop theirs.
         Reader::Containerd => restart(&["restart", "--job-mode=ignore-requirements", "containerd"]),
         Reader::Docker | Reader::IdleDocker => restart(&["try-restart", "docker"]),
         // The operator may have replaced the copy since an interrupted run.
