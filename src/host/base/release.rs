@@ -65,8 +65,8 @@ mod tests {
         assert!(is_oldest("1.0.0+20260101.1a2b3c4") && !is_oldest("1.0.1+20260101.1a2b3c4"));
     }
 
-    /// The refusal on a master `m1` with a worker `w1`, whose kubelet has its folder in `root`.
-    fn refusal(root: &Path, installed: &str, worker: &str) -> Option<String> {
+    /// The check on a master `m1` with a worker `w1`, whose kubelet has its folder in `root`.
+    fn script(root: &Path, installed: &str, worker: &str) -> String {
         let fakes = format!(
             "trireme() {{ echo trireme v1.37.0+trireme.{installed}.abc; }}
             timeout() {{ echo 'w1  worker  10.0.0.2  v1.37.0+trireme.{worker}.123  -'; return 1; }}
@@ -74,12 +74,33 @@ mod tests {
             findmnt() {{ echo {}/pods/a/volumes/token; }}; mountpoint() {{ [ -e \"$2/mounted\" ]; }}\n",
             root.display()
         );
-        let done = process::output("sh", &["-ec", &(fakes + &host_check())], process::Limit::BRIEF).unwrap();
+        fakes + &host_check()
+    }
+
+    fn refusal(root: &Path, installed: &str, worker: &str) -> Option<String> {
+        let script = script(root, installed, worker);
+        let done = process::output("sh", &["-ec", &script], process::Limit::BRIEF).unwrap();
         (!done.status.success()).then_some(done.errors)
     }
 
     #[test]
-    #[ignore = "needs awk, find and sed"]
+    #[ignore = "needs root and FUSE"]
+    fn the_check_does_not_wait_for_a_volume_whose_server_is_silent() {
+        let folder = tempfile::tempdir().unwrap();
+        let claim = folder.path().join("pods/uid-1/volumes/kubernetes.io~persistent-claim/nfs");
+        fs::create_dir_all(&claim).unwrap();
+        let script = format!(
+            "exec 3<>/dev/fuse; mount -i -t fuse -o fd=3,rootmode=40000,user_id=0,group_id=0 silent {}\n{}",
+            claim.display(),
+            script(folder.path(), "1.0.0", "1.0.0")
+        );
+        let words = ["--signal=KILL", "30", "unshare", "--mount", "sh", "-ec", script.as_str()];
+        let done = process::output("timeout", &words, process::Limit::BRIEF).unwrap();
+        assert!(done.status.success(), "{}", done.errors);
+    }
+
+    #[test]
+    #[ignore = "needs awk, ls and sed"]
     fn a_host_is_refused_for_an_older_program_or_its_pods() {
         let folder = tempfile::tempdir().unwrap();
         let root = folder.path();

@@ -22,7 +22,10 @@ fi
 old_volumes() { # Links among a pod's volumes, and the downward API's files on the disk. No NFS mount is touched.
     { echo /var/lib/kubelet; findmnt --raw --noheadings --output TARGET | sed -n 's|/pods/[^/]*/volumes/.*||p'; } | sort -u |
         while read -r root; do
-            find "$root"/pods/*/volumes/kubernetes.io~persistent-claim -maxdepth 1 -type l || :
+            for claims in "$root"/pods/*/volumes/kubernetes.io~persistent-claim; do
+                # shellcheck disable=SC2010 # find and test ask each mount for its attributes, and would wait for its server.
+                if ls --file-type "$claims" | grep -q '@$'; then echo "$claims"; fi
+            done
             for data in "$root"/pods/*/volumes/kubernetes.io~downward-api/*/..data; do
                 [ ! -L "$data" ] || mountpoint -q "${data%/*}" || echo "$data"
             done
