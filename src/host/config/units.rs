@@ -29,11 +29,15 @@ pub const BOOT_UNIT: &str = "trireme-boot.service";
 
 /// The file of [`BOOT_UNIT`]. Neither a failure nor a hang of its program stops the boot. Its rules are in kube-proxy's own
 /// table, which any release replaces, and nftables.service begins with a flush.
+///
+/// It waits for local-fs.target with a limit, and not by an order. A mount of that target may need the network, as a bind
+/// mount from NFS does, and systemd breaks such a cycle by leaving out any of its units.
 pub fn boot_text(program: &Path) -> String {
     format!(
         "[Unit]\nDescription=Trireme: close the pod network until kube-proxy runs\nDefaultDependencies=no\n\
-         Wants=network-pre.target\nAfter=local-fs.target nftables.service\n\
+         Wants=network-pre.target\nAfter=nftables.service\n\
          Before=network-pre.target trireme.service kubelet.service\n\n[Service]\nType=oneshot\nRemainAfterExit=yes\n\
+         ExecStartPre=-timeout 20 sh -c 'while systemctl list-jobs local-fs.target | grep -q local-fs; do sleep 0.1; done'\n\
          ExecStart=-{} run --boot\nTimeoutSec=30\n\n[Install]\nWantedBy=multi-user.target\n",
         program.display()
     )
@@ -129,6 +133,14 @@ impl Unit {
 mod tests {
     use super::*;
     use crate::components::COMPONENTS;
+
+    #[test]
+    fn the_boot_unit_follows_only_a_unit_that_precedes_the_network_itself() {
+        let text = boot_text(Path::new("/usr/bin/trireme"));
+        let earlier = Vec::from_iter(text.lines().filter_map(|line| line.strip_prefix("After=")));
+        assert_eq!(earlier, ["nftables.service"]);
+        assert!(text.contains("DefaultDependencies=no"));
+    }
 
     #[test]
     fn a_masters_kubelet_runs_apart_from_its_store() {
