@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use host_base::{Error, Result, Steps, printable, sha256_hex, ssh::quote, waiting::retry_blocking};
-use host_config::paths::{CONFIG, PASSWORD_FILE};
+use host_config::{
+    paths::{CONFIG, FLAGS, PASSWORD_FILE, UPGRADE_MARK},
+    sources::APPLY_HEADER,
+};
 use pki::Mode;
 
 use crate::{
@@ -11,7 +14,7 @@ use crate::{
     kubeconfig::USER,
     plan::{Action, check_volumes},
     remote::{Ssh, in_parallel},
-    survey::{DNS_MARK, Site, Status, Survey, UPGRADE_MARK, Volume, query},
+    survey::{DNS_MARK, Site, Status, Survey, Volume, query},
 };
 
 const INSTALL: &str = include_str!("install.sh");
@@ -124,9 +127,10 @@ impl Executor<'_> {
     /// Replaces a host's `config.yaml`, and runs a command with it. The file of a member is checked first.
     fn configure(&self, site: &Site, keys: &Keys, command: &str) -> Result<()> {
         let yaml = serde_saphyr::to_string(keys).map_err(Error::api("encode config.yaml"))?;
-        let text = format!("# trireme apply has written this file, and replaces edits.\n{yaml}");
+        let text = format!("{APPLY_HEADER}\n{yaml}");
         let check = if site.setup().is_some() { "trireme config check $new >/dev/null" } else { ":" };
-        self.replace(site, CONFIG, &text, check, command)
+        // The plan has checked that the keys include the flags of that file.
+        self.replace(site, CONFIG, &text, check, &format!("rm -f {FLAGS}; {command}"))
     }
 
     /// Replaces a private file if its successor `$new` passes `check`, and then runs `command`.

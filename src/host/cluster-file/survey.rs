@@ -26,8 +26,6 @@ use crate::{
     remote::{Ssh, in_parallel},
 };
 
-/// The file that a host has from the beginning of its upgrade until that has succeeded.
-pub(crate) const UPGRADE_MARK: &str = "/var/cache/trireme-apply.upgrade";
 /// The file that a master has until cluster DNS has followed an upgrade.
 pub(crate) const DNS_MARK: &str = "/var/cache/trireme-apply.dns";
 
@@ -249,7 +247,7 @@ impl Facts {
                 facts.version = printable(text.strip_prefix("installed ").unwrap_or_default());
             }),
             (stale, |facts, text| facts.needs_restart = text.contains("trireme (deleted)")),
-            (&format!("ls {UPGRADE_MARK}"), |facts, _| facts.needs_restart = true),
+            (&format!("ls {}", paths::UPGRADE_MARK), |facts, _| facts.needs_restart = true),
             (&format!("ls {DNS_MARK}"), |facts, _| facts.needs_dns_restart = true),
             (&cat(HOST_JSON.as_ref()), |facts, text| facts.setup = serde_json::from_str(text).ok()),
             (&cat(&HostPaths::standard().ca_cert()), |facts, text| facts.authorities = hashes(text)),

@@ -9,6 +9,8 @@ pub const CONFIG_DIR: &str = "/etc/trireme";
 pub const CONFIG: &str = "/etc/trireme/config.yaml";
 /// Flags of components, which an upgrade moves into [`CONFIG`].
 pub const FLAGS: &str = "/etc/trireme/flags";
+/// A host has this file from the beginning of its upgrade by `trireme apply` until that has succeeded.
+pub const UPGRADE_MARK: &str = "/var/cache/trireme-apply.upgrade";
 pub const HOST_JSON: &str = "/etc/trireme/host.json";
 /// A master's manifests of add-ons.
 pub const ADDONS_DIR: &str = "/etc/trireme/manifests";

@@ -6,6 +6,9 @@ use serde_json::{Map, Value};
 
 use crate::{flags_file, options::Options, parse_error};
 
+/// The first line of a file that `trireme apply` has written.
+pub const APPLY_HEADER: &str = "# trireme apply has written this file, and replaces edits.";
+
 /// The text of the file. A missing file is empty.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(into = "Recorded", try_from = "Recorded")]

@@ -29,7 +29,7 @@ pub fn read() -> Result<Sources> {
 pub fn for_command() -> Result<Sources> {
     check_file_name(Path::new(CONFIG))?;
     if Path::new(FLAGS).exists() {
-        eprintln!("note: {FLAGS} counts as the end of config.yaml. The next trireme upgrade moves it there");
+        eprintln!("note: {FLAGS} counts as the end of config.yaml: see \"Move flags\" in docs/upgrade.md");
     }
     read()
 }
