@@ -20,7 +20,7 @@ pub(crate) struct DropIn {
     pub(crate) reader: Option<&'static str>,
 }
 
-pub(crate) static ALL: [DropIn; 3] = [
+pub(crate) static ALL: [DropIn; 4] = [
     DropIn {
         // The name sorts first, so the operator's drop-ins override it.
         file: "/etc/systemd/system/containerd.service.d/00-trireme.conf",
@@ -48,6 +48,14 @@ pub(crate) static ALL: [DropIn; 3] = [
         effect: "keep NetworkManager off the interfaces of pods",
         is_needed: |host| !host.is_witness() && exec::is_installed("NetworkManager"),
         reader: Some("NetworkManager.service"),
+    },
+    DropIn {
+        // A saved ruleset may have the table that kube-proxy owns, which gets another name within a second of a flush.
+        file: "/etc/systemd/system/nftables.service.d/00-trireme.conf",
+        text: "[Service]\nRestart=on-failure\nRestartSec=1\n",
+        effect: "make nftables load its rules again after a failure",
+        is_needed: |host| !host.is_witness() && !exec::is_installed("iptables-legacy"),
+        reader: None,
     },
 ];
 

@@ -26,9 +26,9 @@ use rules::Table;
 
 /// The interface that exists while the cluster has nodes in another subnet.
 const OVERLAY_DEVICE: &str = "trireme-vxlan";
-/// The tables that hold none of the host's firewall, and grow with the cluster or drop only during a reload.
-const SKIPPED_TABLES: [&str; 4] = ["kube-proxy", "trireme-network-policy", "nat", OWNED_BACKSTOP];
-/// The table by which kube-proxy closes the pods during a reload, on a host without iptables-legacy.
+/// The tables that hold none of the host's firewall, and grow with the cluster.
+const LARGE_TABLES: [&str; 3] = ["kube-proxy", "trireme-network-policy", "nat"];
+/// The beginning of the name of the table by which kube-proxy closes the pods during a reload, on a host without iptables-legacy.
 pub const OWNED_BACKSTOP: &str = "trireme-backstop-owned";
 /// The line in `iptables -S FORWARD` for the policy DROP.
 const DROP_POLICY: &str = "-P FORWARD DROP";
@@ -137,7 +137,10 @@ fn read_tables(pods: IpNet) -> Result<Vec<(Manager, Table)>> {
     let mut tables = vec![iptables_table(&listing, pods)];
     for table in nftables::objects(&nft(&["tables"])?, "table") {
         let (family, name) = (nftables::text(&table["family"]), nftables::text(&table["name"]));
-        if SKIPPED_TABLES.contains(&name) || ![own, "inet"].contains(&family) {
+        if LARGE_TABLES.contains(&name)
+            || name.starts_with(OWNED_BACKSTOP)
+            || ![own, "inet"].contains(&family)
+        {
             continue;
         }
         let (manager, mut table) = nftables_table(family, name, &nft(&["table", family, name])?);

@@ -2,7 +2,7 @@
 //!
 //! A small table marks the packets that have passed the others, and a rule of iptables-legacy, which `flush ruleset` does
 //! not reach, drops unmarked ones. A host without iptables-legacy gets a table with the flag `owner` instead. That is the
-//! second choice, because it ends with the proxy, and nft does not reload a saved ruleset that has it.
+//! second choice, because it ends with the proxy, and nft loads a saved ruleset only when that table has got another name.
 //!
 //! Invariants:
 //! - The marking table is filled only in a transaction that finds the tables that it vouches for.
@@ -127,17 +127,19 @@ impl Part {
         if !are_present() {
             return Ok(());
         }
-        if self.handle.is_none() || self.handle != handle() {
+        let is_flushed = self.handle.is_none() || self.handle != handle();
+        if is_flushed {
             if let Err(error) = nft::run(&["-f", "-"], &self.traffic.marking_script(needed)).await {
                 // A restart of nftables.service flushes twice.
                 return if are_present() { Err(error) } else { Ok(()) };
             }
             self.handle = handle();
         }
-        self.drop_unmarked().await
+        self.drop_unmarked(is_flushed).await
     }
 
-    async fn drop_unmarked(&mut self) -> Result<(), Error> {
+    /// An owned table is replaced after a flush, so that the next attempt to load a saved ruleset succeeds.
+    async fn drop_unmarked(&mut self, is_flushed: bool) -> Result<(), Error> {
         let family = self.traffic.family;
         if self.is_written {
             return Ok(());
@@ -147,10 +149,11 @@ impl Part {
                 self.is_written = turn_on(family);
                 self.end_owner().await;
             }
-            Err(_) if self.owner.is_some() && owner::has_table(family) => {}
+            Err(_) if !is_flushed && self.owner.as_ref().is_some_and(Owner::has_table) => {}
             Err(_) if Owner::is_possible().await => {
+                let next = Owner::start(&self.traffic).await?;
                 self.end_owner().await;
-                self.owner = Some(Owner::start(family, &self.traffic.owned_script()).await?);
+                self.owner = Some(next);
             }
             Err(error) => return Err(error),
         }

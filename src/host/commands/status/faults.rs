@@ -195,9 +195,10 @@ fn of_backstop(setup: &Setup) -> Option<Fault> {
     let mut used = Family::ALL.into_iter().filter(|family| settings.pod_network.of(*family).is_some());
     let is_missing = |family: Family| {
         let ip = family.keyword();
+        let owned = format!("table {ip} {}", firewall::OWNED_BACKSTOP);
         // The kernel has this file as long as kube-proxy's rules.
         !Path::new(&format!("/proc/net/xt_recent/trireme-{ip}")).exists()
-            && process::run("nft", &["list", "table", ip, firewall::OWNED_BACKSTOP], Limit::BRIEF).is_err()
+            && !process::run("nft", &["list", "tables"], Limit::BRIEF).is_ok_and(|all| all.contains(&owned))
             && refuses_backstop(&format!("{ip}tables-legacy"))
     };
     (is_needed && used.any(is_missing)).then_some(Fault::NoBackstop)

@@ -12,8 +12,8 @@ use crate::table::{BACKSTOP_TABLE, Table};
 pub(super) const MAIN_CHAIN: &str = "mark-forward";
 /// The table of iptables-legacy that runs after all filters, and that firewalls leave alone.
 pub(super) const LEGACY_TABLE: &str = "security";
-/// The table that drops in the place of [`LEGACY_TABLE`], and one of its chains.
-pub(super) const OWNED_TABLE: &str = "trireme-backstop-owned";
+/// The beginning of the name of the table that drops in the place of [`LEGACY_TABLE`], and one of its chains.
+pub(super) const OWNED_PREFIX: &str = "trireme-backstop-owned";
 pub(super) const OWNED_CHAIN: &str = "drop-forward";
 const LEGACY_PRIORITY: i32 = 50;
 /// A bit that Kubernetes reserves and no longer uses. A packet has it only while it passes [`LEGACY_TABLE`].
@@ -95,9 +95,9 @@ impl Traffic {
         rules
     }
 
-    /// The line for nft that creates [`OWNED_TABLE`] with the same rules.
-    pub(super) fn owned_script(&self) -> String {
-        let table = format!("{} {OWNED_TABLE}", self.family.keyword());
+    /// The line for nft that creates an owned table with the same rules.
+    pub(super) fn owned_script(&self, name: &str) -> String {
+        let table = format!("{} {name}", self.family.keyword());
         let mut commands = vec![format!("add table {table} {{ flags owner ; }}")];
         for hook in HOOKS.map(str::to_lowercase) {
             let chain = format!("{table} drop-{hook}");

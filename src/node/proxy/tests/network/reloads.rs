@@ -221,6 +221,27 @@ fn without_iptables_legacy_no_forbidden_packet_passes_while_the_proxy_runs() {
 
 #[test]
 #[ignore = "needs root"]
+fn without_iptables_legacy_a_saved_ruleset_loads_after_a_flush() {
+    without_legacy("1.0.9", || {
+        let world = dual_stack();
+        let mut backstop = start(&world);
+        let folder = tempfile::tempdir().unwrap();
+        let saved = folder.path().join("nftables.conf").display().to_string();
+        shell(&world, "node", "nft add table inet firewall");
+        shell(&world, "node", &format!("(echo flush ruleset; nft list ruleset) >{saved}; nft flush ruleset"));
+        apply_guards(&world);
+        apply_policies(&world);
+        sync(&world, &mut backstop, Some(true));
+        shell(&world, "node", &format!("nft -f {saved}; nft list table inet firewall >/dev/null"));
+        sync(&world, &mut backstop, Some(true));
+        assert!(is_open(&world));
+        shell(&world, "node", "nft flush ruleset");
+        assert!(is_closed(&world));
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
 fn without_iptables_legacy_an_old_nft_gets_no_table_that_it_cannot_list() {
     without_legacy("1.0.6", || {
         let world = dual_stack();
