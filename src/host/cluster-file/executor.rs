@@ -81,11 +81,9 @@ impl Executor<'_> {
             }
             Action::Configure { site, keys, publishes, .. } => {
                 self.wait_until_spared(site, lead)?;
-                self.configure(
-                    site,
-                    keys,
-                    if *publishes { "trireme config apply --force" } else { "trireme config apply" },
-                )
+                let force = if *publishes { " --force" } else { "" };
+                // The plan has checked that the keys include the flags of that file.
+                self.configure(site, keys, &format!("rm -f {FLAGS}; trireme config apply{force}"))
             }
             Action::Change(flags) => {
                 let flags: Vec<String> = flags.iter().map(|flag| quote(flag)).collect();
@@ -129,8 +127,7 @@ impl Executor<'_> {
         let yaml = serde_saphyr::to_string(keys).map_err(Error::api("encode config.yaml"))?;
         let text = format!("{APPLY_HEADER}\n{yaml}");
         let check = if site.setup().is_some() { "trireme config check $new >/dev/null" } else { ":" };
-        // The plan has checked that the keys include the flags of that file.
-        self.replace(site, CONFIG, &text, check, &format!("rm -f {FLAGS}; {command}"))
+        self.replace(site, CONFIG, &text, check, command)
     }
 
     /// Replaces a private file if its successor `$new` passes `check`, and then runs `command`.
