@@ -166,7 +166,7 @@ async fn handle_when_ready(
     }
     if !gate::is_probe(info)
         && let Some(refusal) =
-            history::refusal(&chain.server, peer, request.headers(), request.version()).await
+            history::refusal(&chain.server, peer, &info.namespace, request.headers(), request.version()).await
     {
         return Ok(refusal);
     }

@@ -39,6 +39,7 @@ const JUMP: u64 = 1_000_000_000;
 /// The shortest time between two reads, because anyone can name a history.
 const READ_INTERVAL: Duration = Duration::from_secs(1);
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
+const NODE_LEASES: &str = "kube-node-lease";
 
 /// The record in the store, as this server has last read it.
 #[derive(Default)]
@@ -92,6 +93,11 @@ impl Known {
         revision.saturating_sub(self.written.load(Relaxed)) >= JUMP
     }
 
+    /// Whether a request in a namespace must wait until a jump is recorded, because a renewed Lease would hide it.
+    fn holds_back(&self, namespace: &str, revision: u64) -> bool {
+        namespace == NODE_LEASES && self.has_jumped(revision)
+    }
+
     /// Reads the record, after renewing it if another history has begun.
     async fn settle(&self, kv: &dyn Kv, prefix: &str) -> KvResult<()> {
         loop {
@@ -119,7 +125,7 @@ impl Known {
 /// Whether a node has renewed its Lease since the last jump. The distance to the record then is no news: it is the sum
 /// of ordinary writes, or a jump that a release without histories has already served.
 async fn is_in_use(kv: &dyn Kv, prefix: &str) -> KvResult<bool> {
-    let key = format!("{prefix}/leases/kube-node-lease/");
+    let key = format!("{prefix}/leases/{NODE_LEASES}/");
     let end = Some(store::prefix_end(&key));
     let leases = kv.range(Range { key, end, keys_only: true, ..Range::default() }).await?;
     Ok(leases.kvs.iter().any(|lease| leases.revision.saturating_sub(lease.mod_revision) < JUMP))
@@ -139,17 +145,22 @@ async fn write_note(kv: &dyn Kv, node: &str, claimed: u64) -> KvResult<()> {
     reserve::txn(kv, Txn { compare, then, otherwise: Vec::new() }).await.map(drop)
 }
 
-/// The answer to a client that has seen a newer history; `None` for any other.
+/// The answer to a client that has seen a newer history, or whose request must wait; `None` for any other.
 pub(super) async fn refusal(
     server: &Server,
     peer: &Peer,
+    namespace: &str,
     request: &HeaderMap,
     version: Version,
 ) -> Option<Response> {
     let known = server.extension::<Known>();
     let claimed = request.get(HEADER).and_then(|value| value.to_str().ok()?.parse().ok()).unwrap_or(0);
-    if known.admits(server.kv(), &server.config().prefix, server.cache().applied(), claimed).await {
-        return None;
+    let revision = server.cache().applied();
+    if known.admits(server.kv(), &server.config().prefix, revision, claimed).await {
+        let why = "the store has not yet recorded that it was restored or recovered: try again";
+        return known
+            .holds_back(namespace, revision)
+            .then(|| respond::error(&Status::service_unavailable(why)));
     }
     let user = Authenticator::of(server).and_then(|authenticator| authenticator.by_certificate(peer));
     if let Some(node) = user.as_ref().and_then(|user| user.node()) {
@@ -201,6 +212,22 @@ mod tests {
         assert!(second > first);
         assert!(Known::default().admits(&kv, PREFIX, kv.revision(), first).await);
         assert!(!Known::default().admits(&Memory::new(), PREFIX, 1, second).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn no_node_renews_its_lease_before_a_jump_is_recorded() {
+        let kv = Memory::new();
+        let after_failure = Some(Instant::now());
+        let known = Known { last_read: after_failure.into(), ..Known::default() };
+        assert!(!known.holds_back(NODE_LEASES, kv.revision()));
+        kv.skip(JUMP);
+        assert!(known.admits(&kv, PREFIX, kv.revision(), 0).await);
+        assert!(known.holds_back(NODE_LEASES, kv.revision()));
+        assert!(!known.holds_back("default", kv.revision()));
+        tokio::time::advance(READ_INTERVAL).await;
+        assert!(known.admits(&kv, PREFIX, kv.revision(), 0).await);
+        assert!(!known.holds_back(NODE_LEASES, kv.revision()));
+        assert!(known.start.into_inner() > 0);
     }
 
     #[tokio::test]
