@@ -27,7 +27,7 @@ waits() {
 
 # The store that is set aside has the volume on h2, and none of the events of an earlier wait.
 restored_on_h2() {
-    volume move db --node h2 --force && holds db late && until_true 120 prints '^True .* h3' protection db && k delete events --all &&
+    volume move db --node h2 --yes && holds db late && until_true 120 prints '^True .* h3' protection db && k delete events --all &&
         on h1 trireme backup /root/second && on h1 trireme restore /root/second --force &&
         until_true 120 prints '^True .* h3' protection db && holds db late
 }

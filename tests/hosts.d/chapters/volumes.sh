@@ -35,7 +35,7 @@ has_flag() { prints '^[^ ]*a[^ ]* ' on "$(node_of "$1")" lsattr "$(folder_of "$1
 
 keeps_flags() {
     claim flagged 100Mi && workload h2 flagged && run_in flagged 'echo x >/flagged/log' && on h2 chattr +a "$(folder_of flagged)/log" &&
-        store flagged first && volume backup flagged && store flagged second && volume restore flagged --force && holds flagged first &&
+        store flagged first && volume backup flagged && store flagged second && volume restore flagged --yes && holds flagged first &&
         has_flag flagged && claim twin 100Mi 'dataSource: {kind: PersistentVolumeClaim, name: flagged}' && workload h1 twin &&
         has_flag twin && drop twin && drop flagged
 }
