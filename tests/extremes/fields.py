@@ -13,7 +13,10 @@ from table import REPOSITORY, ROUNDS, VALUES, Leaf, Table, get
 
 # Workloads that ask for many pods go to CAPPED, which has a quota. Quotas and LimitRanges go to LIMITED.
 NAMESPACES = [FREE, CAPPED, LIMITED, PODS] = ["free", "capped", "limited", "pods"]
-SAMPLES = ["src/model/strategy/kinds/testdata/mistakes.txt", "src/control/apiserver/tests/api/common/testdata/samples.txt"]
+SAMPLES = [
+    "src/model/strategy/kinds/testdata/mistakes.txt",
+    "src/control/apiserver/tests/api/common/testdata/samples.txt",
+]
 
 
 def kind_of(item: Any) -> str:
