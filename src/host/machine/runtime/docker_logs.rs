@@ -66,7 +66,9 @@ pub(super) fn change() -> Option<String> {
 fn read(path: &Path) -> Option<String> {
     match fs::read_to_string(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Some(String::new()),
-        other => other.ok(),
+        other => other
+            .inspect_err(|error| tracing::warn!(%error, "cannot read {FILE}, so it gets no limit for logs"))
+            .ok(),
     }
 }
 
