@@ -18,7 +18,7 @@ import (
 // samples returns the first object of each kind in the files that the API server's own tests use.
 func samples(t *testing.T) map[schema.GroupVersionKind]client.Object {
 	all := map[schema.GroupVersionKind]client.Object{}
-	for _, file := range []string{"apiserver/tests/api/common/testdata/samples.txt", "strategy/kinds/testdata/mistakes.txt"} {
+	for _, file := range []string{"control/apiserver/tests/api/common/testdata/samples.txt", "model/strategy/kinds/testdata/mistakes.txt"} {
 		text, err := os.ReadFile("../../src/" + file)
 		must(t, err)
 		for line := range bytes.Lines(text) {
