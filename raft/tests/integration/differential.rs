@@ -355,8 +355,10 @@ async fn our_store_answers_as_etcd_does() {
     println!("TRIREME_SEED={seed}");
     let mut counts = Counts::new();
     for round in 0..MAX_ROUNDS {
-        let runs: tokio::task::JoinSet<_> = (0..PAIRS).map(|pair| run(seed + round * PAIRS + pair)).collect();
-        for (what, count) in runs.join_all().await.into_iter().flatten() {
+        let runs = (0..PAIRS).map(|pair| tokio::spawn(run(seed + round * PAIRS + pair)));
+        // All end before a failure is reported, because a member cannot stop while the runtime shuts down.
+        let ended = futures::future::join_all(runs).await;
+        for (what, count) in ended.into_iter().flat_map(Result::unwrap) {
             *counts.entry(what).or_default() += count;
         }
         let missed = missed(&counts);

@@ -36,6 +36,8 @@ pub(crate) enum Op {
 }
 
 pub(crate) struct Generator {
+    /// The revisions of all requests to compact.
+    compactions: Vec<i64>,
     rng: StdRng,
 }
 
@@ -44,7 +46,7 @@ const TOO_MANY: usize = 129;
 
 impl Generator {
     pub(crate) fn new(seed: u64) -> Self {
-        Self { rng: StdRng::seed_from_u64(seed) }
+        Self { compactions: Vec::new(), rng: StdRng::seed_from_u64(seed) }
     }
 
     fn below(&mut self, end: u32) -> u32 {
@@ -66,7 +68,11 @@ impl Generator {
             250..500 => Op::Range(self.range(now)),
             500..600 => Op::Delete(self.delete()),
             600..860 => Op::Txn(survivable(self.txn(now, 2))),
-            860..868 => Op::Compact(self.compact(now)),
+            860..868 => {
+                let compact = self.compact(now);
+                self.compactions.push(compact.revision);
+                Op::Compact(compact)
+            }
             868..890 => Op::Grant(self.grant()),
             890..892 => Op::GrantShort(pb::LeaseGrantRequest { ttl: self.pick(&[-5, 0, 1, 2]), id: 50 }),
             892..912 => Op::Revoke(self.lease()),
@@ -117,10 +123,11 @@ impl Generator {
         }
     }
 
-    /// Picks a revision to hash, avoiding the compacted one: etcd 3.4 gives no hash there, unlike later
-    /// versions.
+    /// Picks a revision to hash, avoiding those of compactions: etcd 3.4 gives no hash there, and later versions give
+    /// the one that they have kept, even for revision 0.
     fn hash_revision(&mut self, now: Now) -> i64 {
-        Some(self.revision(now)).filter(|revision| *revision != now.compacted).unwrap_or_default()
+        let mut choices = [self.revision(now), 0].into_iter().chain(now.revision..);
+        choices.find(|revision| !self.compactions.contains(revision)).unwrap_or_default()
     }
 
     fn put(&mut self) -> pb::PutRequest {
