@@ -150,7 +150,7 @@ pub(super) fn run_until(context: &'static Context, checks: &[(&str, Check)], end
 fn obstacles(setup: &Setup) -> Vec<Problem> {
     let of_files = obstacles::all(setup).into_iter().map(|error| match error {
         Error::Missing { what, remedy } => problem(&setup.host.name, &what, None, &remedy),
-        other => problem(&setup.host.name, &other.to_string(), None, "see journalctl -u trireme -u kubelet"),
+        other => problem(&setup.host.name, other.to_string(), None, "see journalctl -u trireme -u kubelet"),
     });
     match doctor::restore_problem(&setup.host.name) {
         Some(unfinished) => vec![unfinished],
