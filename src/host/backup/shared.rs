@@ -7,7 +7,7 @@
 //! Invariants:
 //! - Only an edit changes the cluster's values, so an older file on another master reverts nothing.
 //! - The later record wins, so a restore of the store reverts nothing that a master's copy has.
-//! - The password changes only together with the bucket, by [`change_password`] or by [`adopt_password`].
+//! - The password changes only together with the bucket, by `change_password` or by `adopt_password`.
 //! - The cluster's password always opens the volumes' backups: restic gets a new one first, and loses the former last.
 
 mod edits;

@@ -168,7 +168,7 @@ impl Space {
         self.images().map(claimed).sum::<u64>() + self.available()
     }
 
-    /// As [`Self::for_images`]; the error says why the node cannot hold images.
+    /// As `Self::for_images`; the error says why the node cannot hold images.
     pub fn offer(&self) -> std::result::Result<u64, &'static str> {
         image::obstacle(&self.all()).map_or_else(|| Ok(self.for_images()), Err)
     }

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - Each call runs on a detached thread, so it blocks neither other pods nor the kubelet's exit.
-//! - Retries do not pile up: a volume has at most one thread per caller and [`MAX_THREADS`] threads in total.
+//! - Retries do not pile up: a volume has at most one thread per caller and `MAX_THREADS` threads in total.
 
 use std::{
     io,
