@@ -4,7 +4,7 @@
 //! transaction ID names the root. Every offset is checked and no page is read twice, so damage gives an error.
 
 use bytes::Bytes;
-use std::collections::HashSet;
+use std::{collections::HashSet, fs::File, io, os::unix::fs::FileExt};
 
 const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;
@@ -15,85 +15,117 @@ const META_LEN: usize = 56;
 const BRANCH_PAGE: u16 = 1;
 const LEAF_PAGE: u16 = 2;
 
-/// Keys with their values, in key order.
-pub(super) type Pairs = Vec<(Bytes, Bytes)>;
+/// A key with its value.
+pub(super) struct Pair {
+    pub(super) key: Bytes,
+    pub(super) value: Bytes,
+    /// The value's offset in the file.
+    pub(super) offset: u64,
+}
+
+/// A page with its overflow pages.
+struct Page {
+    bytes: Bytes,
+    offset: u64,
+}
 
 /// Whether the bytes begin as a bbolt file does.
 pub(super) fn is_bolt(bytes: &[u8]) -> bool {
     u32_at(bytes, HEADER_LEN) == Some(MAGIC)
 }
 
-/// A bbolt file.
-pub(super) struct Database {
-    bytes: Bytes,
-    page_size: usize,
+/// A bbolt file, of which one page at a time is in memory.
+pub(super) struct Database<'a> {
+    file: &'a File,
+    length: u64,
+    page_size: u64,
     root: u64,
 }
 
-impl Database {
-    /// `None` if neither meta page is valid.
-    pub(super) fn open(bytes: Bytes) -> Option<Self> {
-        let page_size = usize::try_from(u32_at(&bytes, HEADER_LEN + 8)?).ok()?;
-        let meta = |start: usize| {
-            let meta = bytes.get(start..)?.get(HEADER_LEN..)?;
-            let is_valid = u32_at(meta, 0)? == MAGIC
-                && u32_at(meta, 4)? == VERSION
-                && u64_at(meta, META_LEN)? == fnv1a(&meta[..META_LEN]);
-            is_valid.then_some((u64_at(meta, 48)?, u64_at(meta, 16)?))
+impl<'a> Database<'a> {
+    /// The database in the first `length` bytes of a file. `None` if neither meta page is valid.
+    pub(super) fn open(file: &'a File, length: u64) -> Option<Self> {
+        let database = Self { file, length, page_size: 0, root: 0 };
+        let head = |start| database.read(start, (HEADER_LEN + META_LEN + 8) as u64);
+        let page_size = u64::from(u32_at(&head(0)?, HEADER_LEN + 8)?);
+        let meta = |start| {
+            let meta = head(start)?.slice(HEADER_LEN..);
+            let is_valid = u32_at(&meta, 0)? == MAGIC
+                && u32_at(&meta, 4)? == VERSION
+                && u64_at(&meta, META_LEN)? == fnv1a(&meta[..META_LEN]);
+            is_valid.then_some((u64_at(&meta, 48)?, u64_at(&meta, 16)?))
         };
         let (_, root) = meta(0).max(meta(page_size))?;
-        Some(Self { bytes, page_size, root })
+        Some(Self { page_size, root, ..database })
     }
 
-    /// The contents of a bucket; empty if there is no such bucket, and `None` if the file is damaged.
-    pub(super) fn bucket(&self, name: &str) -> Option<Pairs> {
-        let buckets = self.tree(self.page(self.root)?)?;
-        let Some((_, header)) = buckets.iter().find(|(key, _)| key == name) else { return Some(Vec::new()) };
-        match u64_at(header, 0)? {
+    /// Visits the contents of a bucket in key order, if there is such a bucket. `None` if the file is damaged, or if
+    /// `visit` returns that.
+    pub(super) fn bucket(&self, name: &str, visit: impl FnMut(Pair) -> Option<()>) -> Option<()> {
+        let mut found = None;
+        self.tree(self.page(self.root)?, |pair| {
+            found = found.take().or((pair.key == name).then_some(pair));
+            Some(())
+        })?;
+        let Some(Pair { value: header, offset, .. }) = found else { return Some(()) };
+        let root = match u64_at(&header, 0)? {
             // A small bucket has its only page behind its header.
-            0 => self.tree(part(header, HEADER_LEN, header.len().checked_sub(HEADER_LEN)?)?),
-            root => self.tree(self.page(root)?),
-        }
+            0 => Page {
+                bytes: part(&header, HEADER_LEN, header.len().checked_sub(HEADER_LEN)?)?,
+                offset: offset + HEADER_LEN as u64,
+            },
+            root => self.page(root)?,
+        };
+        self.tree(root, visit)
     }
 
-    /// A page with its overflow pages.
-    fn page(&self, id: u64) -> Option<Bytes> {
-        let start = usize::try_from(id).ok()?.checked_mul(self.page_size)?;
-        let header = self.bytes.get(start..)?;
-        let pages = usize::try_from(u32_at(header, 12)?).ok()?.checked_add(1)?;
-        part(&self.bytes, start, pages.checked_mul(self.page_size)?).filter(|_| u64_at(header, 0) == Some(id))
+    fn read(&self, offset: u64, length: u64) -> Option<Bytes> {
+        offset.checked_add(length).filter(|end| *end <= self.length)?;
+        read_at(self.file, offset, usize::try_from(length).ok()?).ok()
     }
 
-    fn tree(&self, root: Bytes) -> Option<Pairs> {
-        let (mut pairs, mut pending, mut seen) = (Vec::new(), vec![root], HashSet::new());
-        while let Some(page) = pending.pop() {
-            let elements = (1..=usize::from(u16_at(&page, 10)?)).map(|index| index * HEADER_LEN);
-            match u16_at(&page, 8)? {
+    fn page(&self, id: u64) -> Option<Page> {
+        let offset = id.checked_mul(self.page_size)?;
+        let header = self.read(offset, HEADER_LEN as u64).filter(|header| u64_at(header, 0) == Some(id))?;
+        let pages = u64::from(u32_at(&header, 12)?) + 1;
+        Some(Page { bytes: self.read(offset, pages.checked_mul(self.page_size)?)?, offset })
+    }
+
+    fn tree(&self, mut page: Page, mut visit: impl FnMut(Pair) -> Option<()>) -> Option<()> {
+        let (mut pending, mut seen) = (Vec::new(), HashSet::new());
+        loop {
+            let elements = (1..=usize::from(u16_at(&page.bytes, 10)?)).map(|index| index * HEADER_LEN);
+            match u16_at(&page.bytes, 8)? {
                 BRANCH_PAGE => {
                     for element in elements.rev() {
-                        let child = u64_at(&page, element + 8).filter(|child| seen.insert(*child))?;
-                        pending.push(self.page(child)?);
+                        pending.push(u64_at(&page.bytes, element + 8).filter(|child| seen.insert(*child))?);
                     }
                 }
                 LEAF_PAGE => {
                     for element in elements {
-                        pairs.push(pair(&page, element)?);
+                        visit(pair(&page, element)?)?;
                     }
                 }
                 _ => return None,
             }
+            let Some(next) = pending.pop() else { return Some(()) };
+            page = self.page(next)?;
         }
-        Some(pairs)
     }
 }
 
+pub(super) fn read_at(file: &File, offset: u64, length: usize) -> io::Result<Bytes> {
+    let mut bytes = vec![0; length];
+    file.read_exact_at(&mut bytes, offset).map(|()| bytes.into())
+}
+
 /// The key and the value of the leaf element at this offset.
-fn pair(page: &Bytes, element: usize) -> Option<(Bytes, Bytes)> {
-    let field = |offset| usize::try_from(u32_at(page, element + offset)?).ok();
+fn pair(page: &Page, element: usize) -> Option<Pair> {
+    let field = |offset| usize::try_from(u32_at(&page.bytes, element + offset)?).ok();
     let start = element.checked_add(field(4)?)?;
-    let key = part(page, start, field(8)?)?;
-    let value = part(page, start + key.len(), field(12)?)?;
-    Some((key, value))
+    let key = part(&page.bytes, start, field(8)?)?;
+    let value = part(&page.bytes, start + key.len(), field(12)?)?;
+    Some(Pair { offset: page.offset + (start + key.len()) as u64, key, value })
 }
 
 fn part(bytes: &Bytes, start: usize, length: usize) -> Option<Bytes> {

@@ -13,15 +13,16 @@ use super::{
 };
 use crate::{
     archive::folder::{Listing, PARTIAL_SUFFIX, Segment},
-    mvcc::{command::KeyValue, revision::KeyRange, state::Values},
-    storage::{engine::Engine, schema, values::Disk},
+    mvcc::{
+        command::KeyValue,
+        revision::KeyRange,
+        state::{State, Values},
+    },
+    storage::{schema, values::Disk},
 };
 use bytes::Bytes;
 use jiff::Timestamp;
-use std::{
-    io,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 use tokio_util::sync::CancellationToken;
 
 /// The files of one member's folder. Only their names are used, so they need not be local.
@@ -120,24 +121,17 @@ impl Moment {
         Ok(self.clone())
     }
 
-    /// The `wanted` keys and their values at this time. The state is rebuilt under `scratch` and then
-    /// removed.
+    /// The keys at this time.
     ///
     /// # Errors
     ///
     /// When a file of the archive is damaged, or `scratch` cannot be written.
-    pub fn keys(
-        &self,
-        scratch: &Path,
-        wanted: impl Fn(&str) -> bool,
-    ) -> Result<Vec<(String, Bytes)>, BackupError> {
+    pub fn keys(&self, scratch: &Path) -> Result<Keys, BackupError> {
         let (goal, never) = (goal(Some(self.time)), CancellationToken::new());
         let plan = plan::find(&self.folder, goal)?;
-        let file = SnapshotFile::open(&plan.base.path, false)?;
-        let target = Target::begin(NewMember::alone(scratch.join("state")))?;
-        restore::fill(&target, &file, &never)?;
+        let target = rebuild(&plan.base.path, scratch)?;
         Replay::new(target.engine(), &plan)?.run(goal, &plan, &never)?;
-        values(target.engine(), wanted).map_err(|source| plan::read(scratch, source))
+        Keys::new(target, scratch)
     }
 
     /// Calls `visit` for each change after this time, in order, with its time, its key, and its value unless
@@ -152,8 +146,7 @@ impl Moment {
         mut visit: impl FnMut(Timestamp, &str, Option<&Bytes>),
     ) -> Result<Timestamp, BackupError> {
         let (plan, never) = (plan::find(&self.folder, goal(Some(self.time)))?, CancellationToken::new());
-        let target = Target::begin(NewMember::alone(scratch.join("state")))?;
-        restore::fill(&target, &SnapshotFile::open(&plan.base.path, false)?, &never)?;
+        let target = rebuild(&plan.base.path, scratch)?;
         let timestamp = |time| Timestamp::from_millisecond(time).unwrap_or_default();
         let mut observer = |time: i64, kv: &KeyValue| {
             if let Some(key) = std::str::from_utf8(&kv.key).ok().filter(|_| time > self.time.as_millisecond())
@@ -166,30 +159,49 @@ impl Moment {
     }
 }
 
-/// The `wanted` keys in a snapshot file, with their values.
-///
-/// # Errors
-///
-/// When the file is damaged, or `scratch` cannot be written.
-pub fn snapshot_keys(
-    file: &Path,
-    scratch: &Path,
-    wanted: impl Fn(&str) -> bool,
-) -> Result<Vec<(String, Bytes)>, BackupError> {
-    let target = Target::begin(NewMember::alone(scratch.join("state")))?;
-    restore::fill(&target, &SnapshotFile::open(file, false)?, &CancellationToken::new())?;
-    values(target.engine(), wanted).map_err(|source| plan::read(scratch, source))
+/// The keys of a store. They are rebuilt in a scratch folder, and removed from it when this is dropped.
+pub struct Keys {
+    target: Target,
+    state: State,
+    all: KeyRange,
+    scratch: PathBuf,
 }
 
-fn values(engine: &Engine, wanted: impl Fn(&str) -> bool) -> io::Result<Vec<(String, Bytes)>> {
-    let ((state, _), all) = (schema::load(engine)?, KeyRange::all());
-    let mut found = Vec::new();
-    for (key, live) in state.index.alive(&all) {
-        if let Some(key) = std::str::from_utf8(key).ok().filter(|key| wanted(key)) {
-            found.extend(Disk(engine).load(live.modified)?.map(|kv| (key.to_owned(), kv.value.clone())));
-        }
+impl Keys {
+    /// The keys in a snapshot file.
+    ///
+    /// # Errors
+    ///
+    /// When the file is damaged, or `scratch` cannot be written.
+    pub fn of_snapshot(file: &Path, scratch: &Path) -> Result<Self, BackupError> {
+        Self::new(rebuild(file, scratch)?, scratch)
     }
-    Ok(found)
+
+    fn new(target: Target, scratch: &Path) -> Result<Self, BackupError> {
+        let (state, _) = schema::load(target.engine()).map_err(|source| plan::read(scratch, source))?;
+        Ok(Self { target, state, all: KeyRange::all(), scratch: scratch.into() })
+    }
+
+    /// The `wanted` keys in order, with their values, which are read one at a time.
+    pub fn values(
+        &self,
+        wanted: impl Fn(&str) -> bool,
+    ) -> impl Iterator<Item = Result<(String, Bytes), BackupError>> {
+        self.state.index.alive(&self.all).filter_map(move |(key, live)| {
+            let key = std::str::from_utf8(key).ok().filter(|key| wanted(key))?;
+            let loaded = Disk(self.target.engine()).load(live.modified).transpose()?;
+            let loaded = loaded.map_err(|source| plan::read(&self.scratch, source));
+            Some(loaded.map(|kv| (key.to_owned(), kv.value.clone())))
+        })
+    }
+}
+
+/// The state of a snapshot file, under `scratch`.
+fn rebuild(file: &Path, scratch: &Path) -> Result<Target, BackupError> {
+    let file = SnapshotFile::open(file, false)?;
+    let target = Target::begin(NewMember::alone(scratch.join("state")))?;
+    restore::fill(&target, &file, &CancellationToken::new())?;
+    Ok(target)
 }
 
 #[cfg(test)]

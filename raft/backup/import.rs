@@ -5,7 +5,7 @@
 //! - A snapshot is read completely or not at all.
 
 use super::{
-    bolt::{self, Database},
+    bolt::{self, Database, Pair},
     error::BackupError,
     file,
     flags::NewMember,
@@ -22,10 +22,14 @@ use crate::{
 use bytes::Bytes;
 use prost::Message;
 use sha2::{Digest, Sha256};
-use std::{collections::BTreeMap, io};
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io::{self, Seek, SeekFrom},
+};
 
-/// Records written in one batch.
-const BATCH_RECORDS: usize = 1000;
+/// Bytes of records after which a batch is written.
+const BATCH_BYTES: usize = 4 << 20;
 /// The length of a revision in etcd's bucket `key`. That of a deletion has one more byte.
 const REVISION_LEN: usize = 17;
 
@@ -50,6 +54,15 @@ pub enum EtcdSnapshotError {
     /// The checksum matches, but the database is inconsistent.
     #[error("holds a damaged database: save a snapshot of another etcd member")]
     Damaged,
+    /// The disk has failed.
+    #[error("cannot be read: {0}")]
+    Read(io::ErrorKind),
+}
+
+impl From<io::Error> for EtcdSnapshotError {
+    fn from(error: io::Error) -> Self {
+        Self::Read(error.kind())
+    }
 }
 
 /// A key of etcd.
@@ -57,20 +70,22 @@ pub enum EtcdSnapshotError {
 pub struct EtcdKey {
     /// The key. Bytes that are not UTF-8 are replaced.
     pub key: String,
-    /// The value to import.
-    pub value: Bytes,
+    /// The record without its value.
     record: KeyValue,
+    /// The offset and the length of the whole record in the file.
+    place: (u64, usize),
 }
 
-/// The latest state in a snapshot of etcd.
-#[derive(Clone, Debug)]
+/// The latest state in a snapshot of etcd. The values stay in the file.
+#[derive(Debug)]
 pub struct EtcdSnapshot {
     /// etcd's revision.
     pub revision: i64,
-    /// The keys to import, in order.
+    /// The keys, in order.
     pub keys: Vec<EtcdKey>,
     /// The TTL of each lease.
     leases: BTreeMap<i64, i64>,
+    file: File,
 }
 
 /// A value of etcd's bucket `lease`.
@@ -83,87 +98,115 @@ struct Lease {
 }
 
 impl EtcdSnapshot {
-    /// Parses the contents of a file that `etcdctl snapshot save` wrote.
+    /// Reads the keys in a file that `etcdctl snapshot save` wrote. The file must not change from now on.
     ///
     /// # Errors
     /// If the file is of another kind, incomplete or damaged.
-    pub fn parse(bytes: &Bytes) -> Result<Self, EtcdSnapshotError> {
-        if !bolt::is_bolt(bytes) {
-            return Err(if bytes.starts_with(file::MAGIC) {
+    pub fn open(mut file: File) -> Result<Self, EtcdSnapshotError> {
+        let length = file.seek(SeekFrom::End(0))?;
+        let head = bolt::read_at(&file, 0, length.min(file::BLOCK_LEN) as usize)?;
+        if !bolt::is_bolt(&head) {
+            return Err(if head.starts_with(file::MAGIC) {
                 EtcdSnapshotError::Own
             } else {
                 EtcdSnapshotError::Foreign
             });
         }
-        if bytes.len() as u64 % file::BLOCK_LEN != file::HASH_LEN {
+        if length % file::BLOCK_LEN != file::HASH_LEN {
             return Err(EtcdSnapshotError::Truncated);
         }
-        let body = bytes.slice(..bytes.len() - file::HASH_LEN as usize);
-        if Sha256::digest(&body)[..] != bytes[body.len()..] {
+        let body = length - file::HASH_LEN;
+        let mut hash = Sha256::new();
+        for offset in (0..body).step_by(BATCH_BYTES) {
+            hash.update(bolt::read_at(&file, offset, (body - offset).min(BATCH_BYTES as u64) as usize)?);
+        }
+        if hash.finalize()[..] != bolt::read_at(&file, body, file::HASH_LEN as usize)?[..] {
             return Err(EtcdSnapshotError::Checksum);
         }
-        Database::open(body).and_then(|database| Self::read(&database)).ok_or(EtcdSnapshotError::Damaged)
+        Self::read(file, body).ok_or(EtcdSnapshotError::Damaged)
     }
 
-    fn read(database: &Database) -> Option<Self> {
+    fn read(file: File, length: u64) -> Option<Self> {
+        let database = Database::open(&file, length)?;
         let main = |revision: &[u8]| revision.first_chunk().copied().map(i64::from_be_bytes);
-        let (mut revision, mut live) = (1, BTreeMap::new());
-        for (at, value) in database.bucket("key")? {
+        let (mut revision, mut live, mut leases) = (1, BTreeMap::new(), BTreeMap::new());
+        database.bucket("key", |Pair { key: at, value, offset }| {
+            let place = (offset, value.len());
             let record = KeyValue::decode(value).ok()?;
+            // The copy frees the page.
+            let record = KeyValue { key: Bytes::copy_from_slice(&record.key), value: Bytes::new(), ..record };
             revision = revision.max(main(&at)?);
             match at.len() {
                 REVISION_LEN if record.version > 0 && Some(record.modified) == main(&at) => {
-                    live.insert(record.key.clone(), record)
+                    let key = String::from_utf8_lossy(&record.key).into_owned();
+                    live.insert(record.key.clone(), EtcdKey { key, record, place })
                 }
                 length if length == REVISION_LEN + 1 => live.remove(&record.key),
                 _ => return None,
             };
-        }
+            Some(())
+        })?;
         // A compaction may have removed the newest records, if they were deletions.
-        for (_, at) in database.bucket("meta")?.iter().filter(|(name, _)| name.ends_with(b"CompactRev")) {
-            revision = revision.max(main(at)?);
-        }
-        let lease = |(_, value): (Bytes, Bytes)| Lease::decode(value).ok().map(|lease| (lease.id, lease.ttl));
-        let key = |record: KeyValue| EtcdKey {
-            key: String::from_utf8_lossy(&record.key).into_owned(),
-            value: record.value.clone(),
-            record,
-        };
-        let leases = database.bucket("lease")?.into_iter().map(lease).collect::<Option<_>>()?;
-        Some(Self { revision, keys: live.into_values().map(key).collect(), leases })
+        database.bucket("meta", |Pair { key, value, .. }| {
+            if key.ends_with(b"CompactRev") {
+                revision = revision.max(main(&value)?);
+            }
+            Some(())
+        })?;
+        database.bucket("lease", |pair| {
+            Lease::decode(pair.value).ok().map(|one| _ = leases.insert(one.id, one.ttl))
+        })?;
+        Some(Self { revision, keys: live.into_values().collect(), leases, file })
     }
 
-    /// Creates the data directory of a new cluster's member with these keys. Leases start their TTL anew.
+    /// Reads the value of one of the keys.
     ///
     /// # Errors
-    /// If the directory exists or cannot be written. It is then left as it was.
-    pub fn import(&self, member: NewMember) -> Result<(), BackupError> {
+    /// If the file cannot be read.
+    pub fn value(&self, key: &EtcdKey) -> io::Result<Bytes> {
+        let (offset, length) = key.place;
+        Ok(KeyValue::decode(bolt::read_at(&self.file, offset, length)?).map_err(io::Error::other)?.value)
+    }
+
+    /// Creates the data directory of a new cluster's member with the keys for which `value` gives a value to store.
+    /// Leases start their TTL anew.
+    ///
+    /// # Errors
+    /// If the directory exists or cannot be written, or `value` fails. It is then left as it was.
+    pub fn import(
+        &self,
+        member: NewMember,
+        value: impl Fn(&EtcdKey) -> io::Result<Option<Bytes>>,
+    ) -> Result<(), BackupError> {
         let path = member.data_dir.clone();
         let target = Target::begin(member)?;
-        self.fill(target.engine()).map_err(|source| BackupError::Write { path, source })?;
+        self.fill(target.engine(), value).map_err(|source| BackupError::Write { path, source })?;
         target.finish().map(drop)
     }
 
-    fn fill(&self, engine: &Engine) -> io::Result<()> {
+    fn fill(&self, engine: &Engine, value: impl Fn(&EtcdKey) -> io::Result<Option<Bytes>>) -> io::Result<()> {
         // The number of keys so far that each revision has written.
         let mut written = BTreeMap::<i64, u32>::new();
-        for keys in self.keys.chunks(BATCH_RECORDS) {
-            let mut batch = engine.batch();
-            for EtcdKey { value, record, .. } in keys {
-                let sub = written.entry(record.modified).or_default();
-                let at = Revision { main: record.modified, sub: *sub };
-                *sub += 1;
-                let ttl = self.leases.get(&record.lease);
-                let lease = ttl.map_or(0, |_| record.lease);
-                let kv = KeyValue { value: value.clone(), lease, ..record.clone() };
-                batch.put(KV, &at.to_bytes(), &record::encode(&kv))?;
-                if let Some(ttl) = ttl {
-                    batch.put(LEASE, &lease.to_be_bytes(), &codec::encode(ttl))?;
-                }
-            }
-            batch.write()?;
-        }
         let mut batch = engine.batch();
+        let mut bytes = 0;
+        for key @ EtcdKey { record, .. } in &self.keys {
+            let Some(value) = value(key)? else { continue };
+            let sub = written.entry(record.modified).or_default();
+            let at = Revision { main: record.modified, sub: *sub };
+            *sub += 1;
+            let ttl = self.leases.get(&record.lease);
+            let lease = ttl.map_or(0, |_| record.lease);
+            let encoded = record::encode(&KeyValue { value, lease, ..record.clone() });
+            batch.put(KV, &at.to_bytes(), &encoded)?;
+            if let Some(ttl) = ttl {
+                batch.put(LEASE, &lease.to_be_bytes(), &codec::encode(ttl))?;
+            }
+            bytes += encoded.len();
+            if bytes >= BATCH_BYTES {
+                std::mem::replace(&mut batch, engine.batch()).write()?;
+                bytes = 0;
+            }
+        }
         batch.put(META, STATE, &codec::encode(&Saved { revision: self.revision, ..Saved::default() }))?;
         batch.write()
     }
@@ -185,13 +228,16 @@ mod tests {
     const LEASE_ID: i64 = 7_587_899_890_987_932_950;
 
     fn parse(bytes: &[u8]) -> Result<EtcdSnapshot, EtcdSnapshotError> {
-        EtcdSnapshot::parse(&Bytes::copy_from_slice(bytes))
+        let mut file = tempfile::tempfile().unwrap();
+        io::Write::write_all(&mut file, bytes).unwrap();
+        EtcdSnapshot::open(file)
     }
 
     #[test]
     fn the_keys_are_those_that_etcd_listed() {
         let snapshot = parse(FILE).unwrap();
-        let row = |EtcdKey { key, value, record }: &EtcdKey| {
+        let row = |one @ EtcdKey { key, record, .. }: &EtcdKey| {
+            let value = snapshot.value(one).unwrap();
             format!("{key} {} {} {} {}", value.len(), record.create, record.modified, record.version)
         };
         let rows: Vec<String> = snapshot.keys.iter().map(row).collect();
@@ -207,9 +253,9 @@ mod tests {
     fn imported_keys_keep_their_revisions_and_leases() {
         let folder = tempfile::tempdir().unwrap();
         let data = folder.path().join("data");
-        let mut snapshot = parse(FILE).unwrap();
-        snapshot.keys.retain(|one| one.key != "large");
-        snapshot.import(NewMember::alone(data.clone())).unwrap();
+        let snapshot = parse(FILE).unwrap();
+        let value = |one: &EtcdKey| (one.key != "large").then(|| snapshot.value(one)).transpose();
+        snapshot.import(NewMember::alone(data.clone()), value).unwrap();
         let (state, saved) = schema::load(&schema::open(&data.join("member")).unwrap()).unwrap();
         assert_eq!(
             (saved.revision, saved.compacted),

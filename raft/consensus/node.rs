@@ -27,7 +27,7 @@ use crate::{
 use openraft::ServerState;
 use platform::threads;
 use prometheus_client::metrics::counter::Counter;
-use std::{io, sync::Arc, time::Duration};
+use std::{io, num::NonZeroU64, sync::Arc, time::Duration};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::{Instant, Timeout, sleep, sleep_until, timeout, timeout_at},
@@ -371,14 +371,18 @@ impl Node {
     }
 
     /// Reads the local state.
-    pub(crate) async fn range(&self, query: Range) -> Result<(i64, Result<RangeResult, Fault>), NodeError> {
+    pub(crate) async fn range(
+        &self,
+        query: Range,
+        max_bytes: Option<NonZeroU64>,
+    ) -> Result<(i64, Result<RangeResult, Fault>), NodeError> {
         let machine = &self.local.machine;
         // Small reads run inline. Reads that may be slow or wait for a lock go to a blocking thread.
         if query::max_values(&query).is_some_and(|most| most <= MAX_INLINE_VALUES) && machine.is_idle() {
-            return Ok(machine.range(&query)?);
+            return Ok(machine.range(&query, max_bytes)?);
         }
         let machine = machine.clone();
-        Ok(threads::blocking(move || machine.range(&query)).await.flatten()?)
+        Ok(threads::blocking(move || machine.range(&query, max_bytes)).await.flatten()?)
     }
 
     /// Transfers leadership to a member for whose ID `is_eligible` returns `true`, if one is able to lead.

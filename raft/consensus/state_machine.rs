@@ -39,6 +39,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use std::{
     collections::BTreeSet,
     io,
+    num::NonZeroU64,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -191,7 +192,11 @@ impl StateMachine {
     }
 
     /// Answers a read, with the revision it was answered at.
-    pub(crate) fn range(&self, query: &Range) -> io::Result<(i64, Result<RangeResult, Fault>)> {
+    pub(crate) fn range(
+        &self,
+        query: &Range,
+        max_bytes: Option<NonZeroU64>,
+    ) -> io::Result<(i64, Result<RangeResult, Fault>)> {
         let inner = self.read();
         let revision = inner.state.revision;
         if let Err(fault) = query::check_revision(&inner.state, query.revision) {
@@ -200,11 +205,11 @@ impl StateMachine {
         let at = if query.revision > 0 { query.revision } else { revision };
         let found = query::find(&inner.state.index, query, at);
         if found.len() <= MAX_INLINE_VALUES {
-            return Ok((revision, Ok(found.read(query, &Disk(&self.engine))?)));
+            return Ok((revision, Ok(found.read(query, max_bytes, &Disk(&self.engine))?)));
         }
         let _pinned = self.pin_records();
         drop(inner);
-        Ok((revision, Ok(found.read(query, &Disk(&self.engine))?)))
+        Ok((revision, Ok(found.read(query, max_bytes, &Disk(&self.engine))?)))
     }
 
     /// A key's value before a change. `None` if it had none or that value is compacted.

@@ -14,7 +14,10 @@ use crate::{
     work::mutant,
 };
 use bytes::Bytes;
-use std::{cmp::Ordering, io};
+use std::{cmp::Ordering, io, num::NonZeroU64};
+
+/// The number of values that are read at once, where not all of them are kept.
+const READ_STEP: usize = 16;
 
 /// Whether reads at this revision (0 for now) can be answered.
 pub(crate) fn check_revision(state: &State, revision: i64) -> Result<(), Fault> {
@@ -95,19 +98,46 @@ impl Found {
         self.places.len()
     }
 
-    /// Reads the values and puts them in order.
-    pub(crate) fn read(self, query: &Range, values: &dyn Values) -> io::Result<RangeResult> {
+    /// The records, of which `step` are read at a time.
+    fn records(&self, step: usize, values: &dyn Values) -> impl Iterator<Item = io::Result<Record>> {
         let missing = || io::Error::new(io::ErrorKind::InvalidData, "an indexed value is missing on disk");
-        let records = values.records(&self.places)?.into_iter().map(|record| record.ok_or_else(missing));
+        self.places.chunks(step).flat_map(move |places| {
+            let (records, error) = match values.records(places) {
+                Ok(records) => (records, None),
+                Err(error) => (Vec::new(), Some(Err(error))),
+            };
+            records.into_iter().map(move |record| record.ok_or_else(missing)).chain(error)
+        })
+    }
+
+    /// The records up to that with which they reach `max_bytes`.
+    fn page(&self, max_bytes: Option<NonZeroU64>, values: &dyn Values) -> io::Result<RangeResult> {
+        let step = if max_bytes.is_some() { READ_STEP } else { usize::MAX };
+        let mut kvs = Vec::with_capacity(self.places.len());
+        let mut bytes = 0;
+        for record in self.records(step, values) {
+            let record = record?;
+            bytes += record.len() as u64;
+            kvs.push(record);
+            if max_bytes.is_some_and(|max| bytes >= max.get()) {
+                break;
+            }
+        }
+        Ok(RangeResult { more: self.more || kvs.len() < self.places.len(), kvs, count: self.count })
+    }
+
+    /// Reads the values and puts them in order. `max_bytes` limits only a query without sorting and filters.
+    pub(crate) fn read(
+        self,
+        query: &Range,
+        max_bytes: Option<NonZeroU64>,
+        values: &dyn Values,
+    ) -> io::Result<RangeResult> {
         if query.sort.is_none() && !query.keys_only && !filtered(query) {
-            return Ok(RangeResult {
-                kvs: records.collect::<io::Result<_>>()?,
-                more: self.more,
-                count: self.count,
-            });
+            return self.page(max_bytes, values);
         }
         let mut kvs = Vec::with_capacity(self.places.len());
-        for record in records {
+        for record in self.records(READ_STEP, values) {
             let mut kv = record?.open()?;
             if !matches(query, &kv) {
                 continue;

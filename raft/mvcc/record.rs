@@ -20,6 +20,10 @@ const SHARED_BUFFER_BYTES: usize = 64 << 10;
 pub(crate) struct Record(Bytes);
 
 impl Record {
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
+    }
+
     pub(crate) fn into_bytes(self) -> Bytes {
         self.0
     }

@@ -402,7 +402,7 @@ impl Write<'_> {
     fn range(&self, query: &Range) -> Result<Response, Abort> {
         let overlay = Overlay { records: &self.effects.records, disk: self.disk };
         let at = if query.revision > 0 { query.revision } else { self.next().main };
-        Ok(Response::Range(find(&self.state.index, query, at).read(query, &overlay)?))
+        Ok(Response::Range(find(&self.state.index, query, at).read(query, None, &overlay)?))
     }
 
     fn compact(&mut self, revision: i64) -> Result<Response, Abort> {

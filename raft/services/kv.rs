@@ -8,6 +8,7 @@ use crate::{
 };
 use etcd::pb;
 use prost::Message;
+use std::num::NonZeroU64;
 use tonic::{Request, Response, Status};
 
 /// Bytes that etcd adds to a request in its log entry.
@@ -58,7 +59,7 @@ impl Member {
             if !serializable {
                 self.node.linearize().await?;
             }
-            let (revision, found) = self.node.range(range.clone()).await?;
+            let (revision, found) = self.node.range(range.clone(), None).await?;
             let responses = vec![CommandResponse::Range(found?)];
             return Ok(convert::txn_response(self.header(revision), revision, true, responses));
         }
@@ -96,11 +97,12 @@ impl pb::kv_server::Kv for Member {
             self.require_leader(request.metadata())?;
             let request = request.into_inner();
             let serializable = request.serializable;
+            let max_bytes = NonZeroU64::new(request.max_bytes);
             let query = convert::range(request)?;
             if !serializable {
                 self.node.linearize().await?;
             }
-            let (revision, found) = self.node.range(query).await?;
+            let (revision, found) = self.node.range(query, max_bytes).await?;
             Ok(Response::new(convert::range_response(self.header(revision), found?)))
         };
         self.metrics.calls.unary(Method::Range, work).await

@@ -221,7 +221,7 @@ fn check_member_data(world: &World) -> Result<(), String> {
         let hash = hash.map_err(|error| error.to_string())?;
         let same = *first.get_or_insert_with(|| hash.clone()) == hash;
         require(same, || format!("the history of {} differs from the others': {hash:?}", name(host)))?;
-        let (_, found) = machine.range(&all_keys()).map_err(|error| error.to_string())?;
+        let (_, found) = machine.range(&all_keys(), None).map_err(|error| error.to_string())?;
         let records = found.iter().flat_map(|found| &found.kvs).map(Record::open);
         let found = records.collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
         let expected = last.values().map(|kv| (kv.key.as_bytes(), kv.value.as_bytes()));

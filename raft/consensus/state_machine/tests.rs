@@ -127,7 +127,7 @@ fn no_reader_sees_data_of_a_revision_that_is_not_published() {
     let readers: [fn(&StateMachine) -> Option<i64>; 3] = [
         |machine| Some(machine.hub().since(machine.revision() + 1)?.last()?.revision),
         |machine| Some(machine.history(machine.revision()).unwrap().last()?.revision),
-        |machine| Some(machine.range(&all()).unwrap().0),
+        |machine| Some(machine.range(&all(), None).unwrap().0),
     ];
     for (reader, read) in readers.into_iter().enumerate() {
         let dir = TestDir::new();
@@ -212,11 +212,12 @@ fn a_restart_neither_reapplies_nor_loses_entries() {
 fn check_restart(mut dir: TestDir) {
     let (machine, applier) = machine_with(&dir, 30);
     machine.apply(vec![(of(30, Command::Compact(20)), None)]).unwrap();
-    let (before, hash, saved) = (machine.range(&all()).unwrap(), machine.hash(0).unwrap(), machine.saved());
+    let (before, hash, saved) =
+        (machine.range(&all(), None).unwrap(), machine.hash(0).unwrap(), machine.saved());
     drop((machine, applier));
     dir.close();
     let (machine, _applier) = dir.machine().unwrap();
-    assert_eq!(machine.range(&all()).unwrap(), before);
+    assert_eq!(machine.range(&all(), None).unwrap(), before);
     assert_eq!(machine.hash(0).unwrap(), hash);
     assert_eq!(machine.saved().applied, saved.applied);
     assert!(matches!(machine.history(19), Err(HistoryError::Compacted(20))));

@@ -41,7 +41,7 @@ impl Store {
     fn read(&self, query: &Range) -> Result<RangeResult, Fault> {
         check_revision(&self.state, query.revision)?;
         let at = if query.revision > 0 { query.revision } else { self.state.revision };
-        Ok(find(&self.state.index, query, at).read(query, &Memory(&self.records)).unwrap())
+        Ok(find(&self.state.index, query, at).read(query, None, &Memory(&self.records)).unwrap())
     }
 }
 
@@ -190,6 +190,20 @@ fn a_read_within_a_transaction_sees_what_it_wrote() {
 }
 
 #[test]
+fn a_page_ends_with_the_value_that_fills_it() {
+    let store = filled();
+    let page = |max_bytes| {
+        let found = find(&store.state.index, &all(), store.state.revision);
+        found.read(&all(), std::num::NonZeroU64::new(max_bytes), &Memory(&store.records)).unwrap()
+    };
+    let first = page(0).kvs[0].len() as u64;
+    for (max_bytes, keys, more) in [(1, 1, true), (first, 1, true), (first + 1, 2, true), (9999, 3, false)] {
+        let found = page(max_bytes);
+        assert_eq!((found.kvs.len(), found.more, found.count), (keys, more, 3), "{max_bytes}");
+    }
+}
+
+#[test]
 fn ranges_are_limited_sorted_and_filtered() {
     let store = filled();
     let check = |query: Range, keys: &str, more: bool, count: i64| {
@@ -258,7 +272,7 @@ proptest! {
             let query = Range { revision, ..all() };
             let expect = model.read(&query).unwrap();
             prop_assert_eq!(store.read(&query).unwrap(), expect.clone());
-            prop_assert_eq!(find(&restored, &query, revision).read(&query, &Memory(&store.records)).unwrap(), expect);
+            prop_assert_eq!(find(&restored, &query, revision).read(&query, None, &Memory(&store.records)).unwrap(), expect);
         }
         prop_assert_eq!(store.commits.len(), usize::try_from(store.state.revision - 1).unwrap());
     }

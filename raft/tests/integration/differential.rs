@@ -109,6 +109,8 @@ struct Watching {
     stream: usize,
     id: i64,
     create: pb::WatchCreateRequest,
+    start: i64,
+    /// The first revision whose events are not compared yet.
     from: i64,
 }
 
@@ -187,10 +189,10 @@ impl Pair {
             Op::Cancel(_) => self.compare_events().await,
             Op::Progress(stream) => {
                 self.compare_events().await;
-                // etcd 3.4 answers even if the stream has no watch, or one starts in the future. Later
-                // versions do not.
-                let next = self.now.revision + 1;
-                let waits = |watch: &Watching| watch.stream == *stream && watch.from > next;
+                // etcd 3.4 answers even if the stream has no watch, or one is behind or starts after the present
+                // revision. Later versions do not.
+                self.etcd.until_watches_have_caught_up().await;
+                let waits = |watch: &Watching| watch.stream == *stream && watch.start > self.now.revision;
                 if self.ours.watches(*stream).is_empty() || self.watching.iter().any(waits) {
                     return;
                 }
@@ -221,7 +223,7 @@ impl Pair {
             self.count("watch compacted");
             return self.expect_compacted(stream).await;
         }
-        self.watching.push(Watching { stream, id: said.watch_id, create, from });
+        self.watching.push(Watching { stream, id: said.watch_id, create, start: from, from });
     }
 
     /// Expects both stores to cancel the newest watch as compacted.
@@ -234,6 +236,10 @@ impl Pair {
         }
         assert_eq!(said[0], said[1], "left ours, right etcd: seed {}", self.seed);
         assert_eq!((said[0].canceled, said[0].compact_revision), (true, self.now.compacted));
+        // Both keep its ID until the client cancels it too, and etcd 3.5 reports no progress on the stream meanwhile.
+        let id = said[0].watch_id;
+        let (ours, etcd) = tokio::join!(self.ours.cancel(stream, id), self.etcd.cancel(stream, id));
+        assert_eq!(ours, etcd, "left ours, right etcd: seed {}", self.seed);
     }
 
     /// Waits until the witness watch on each store has received all events, then compares every other watch

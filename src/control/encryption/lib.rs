@@ -17,7 +17,7 @@ mod unreadable;
 mod upstream;
 
 pub use metrics::Metrics;
-pub use offline::{decrypt, import};
+pub use offline::Offline;
 pub use providers::{Encryption, Form, read};
 pub use rule::ENCRYPTED_PREFIX;
 pub use unreadable::Unreadable;

@@ -67,7 +67,7 @@ type Names = BTreeSet<Arc<NamespacedName>>;
 struct Inner<K, I> {
     objects: Objects<K>,
     indexer: Indexer<K, I>,
-    indexes: HashMap<(I, String), Names>,
+    indexes: HashMap<I, HashMap<String, Names>>,
     observed: u64,
 }
 
@@ -191,9 +191,24 @@ impl<K: Resource, I: Eq + Hash> Store<K, I> {
 
     /// The objects that have `value` in `index`, sorted by name.
     pub fn by(&self, index: I, value: &str) -> Vec<Arc<K>> {
+        self.read().by(&index, value).cloned().collect()
+    }
+
+    /// The number of objects that have `value` in `index`.
+    pub fn count_by(&self, index: I, value: &str) -> usize {
+        self.read().names(&index, value).map_or(0, BTreeSet::len)
+    }
+
+    /// Whether `holds` is true for an object that has `value` in `index`.
+    pub fn any_by(&self, index: I, value: &str, holds: impl Fn(&K) -> bool) -> bool {
+        self.read().by(&index, value).any(|object| holds(object))
+    }
+
+    /// For each value in `index`, the first object by name. The values are in no order.
+    pub fn first_of_each(&self, index: I) -> Vec<Arc<K>> {
         let inner = self.read();
-        let keys = inner.indexes.get(&(index, value.to_owned()));
-        keys.into_iter().flatten().filter_map(|key| inner.objects.get(key).cloned()).collect()
+        let names = inner.indexes.get(&index).into_iter().flat_map(HashMap::values);
+        names.filter_map(|names| inner.objects.get(names.first()?).cloned()).collect()
     }
 
     /// Whether the store has observed the write with resourceVersion `written`.
@@ -221,22 +236,32 @@ impl<K: Resource, I: Eq + Hash> Inner<K, I> {
         let after = (self.indexer)(&object);
         let old = self.objects.insert(key.clone(), object);
         let before = old.as_deref().map(self.indexer).unwrap_or_default();
-        for entry in before.iter().filter(|e| !after.contains(e)) {
+        if before == after {
+            return old;
+        }
+        for entry in &before {
             self.remove_index_entry(entry, &key);
         }
-        for entry in after {
-            self.indexes.entry(entry).or_default().insert(key.clone());
+        for (index, value) in after {
+            self.indexes.entry(index).or_default().entry(value).or_default().insert(key.clone());
         }
         old
     }
 
-    fn remove_index_entry(&mut self, entry: &(I, String), key: &NamespacedName) {
-        if let Some(keys) = self.indexes.get_mut(entry) {
-            keys.remove(key);
-            if keys.is_empty() {
-                self.indexes.remove(entry);
-            }
+    fn remove_index_entry(&mut self, (index, value): &(I, String), key: &NamespacedName) {
+        if let Some(by_value) = self.indexes.get_mut(index)
+            && by_value.get_mut(value).is_some_and(|keys| keys.remove(key) && keys.is_empty())
+        {
+            by_value.remove(value);
         }
+    }
+
+    fn names(&self, index: &I, value: &str) -> Option<&Names> {
+        self.indexes.get(index)?.get(value)
+    }
+
+    fn by(&self, index: &I, value: &str) -> impl Iterator<Item = &Arc<K>> {
+        self.names(index, value).into_iter().flatten().filter_map(|key| self.objects.get(key))
     }
 }
 

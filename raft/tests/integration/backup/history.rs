@@ -3,7 +3,7 @@
 use super::metrics::{gauge, until_archived};
 use crate::harness::{Cluster, fast_temp_dir, port, put};
 use jiff::Timestamp;
-use raft::backup::history::locate;
+use raft::backup::history::{Moment, locate};
 use std::{
     path::Path,
     time::{Duration, Instant},
@@ -17,6 +17,10 @@ async fn archiving(archive: &Path, more: &str) -> (Cluster, u16) {
         archive.display()
     );
     (Cluster::started(1, Box::leak(flags.into_boxed_str())).await, metrics)
+}
+
+fn values(moment: &Moment, scratch: &Path, prefix: &str) -> Vec<(String, bytes::Bytes)> {
+    moment.keys(scratch).unwrap().values(|key| key.starts_with(prefix)).map(Result::unwrap).collect()
 }
 
 /// Writes a key, and waits until that is archived.
@@ -38,7 +42,7 @@ async fn keys_are_read_at_a_point_in_time() {
     write(&cluster, metrics, "a/1", "new").await;
     let keys = |time| {
         let moment = locate(&[&archive], time).map_err(|error| error.to_string())?;
-        Ok::<_, String>(moment.keys(place.path(), |key| key.starts_with("a/")).unwrap())
+        Ok::<_, String>(values(&moment, place.path(), "a/"))
     };
     assert_eq!(keys(Some(then)), Ok(vec![("a/1".into(), "old".into())]));
     assert_eq!(keys(None), Ok(vec![("a/1".into(), "new".into())]));
@@ -60,7 +64,7 @@ async fn the_base_of_an_empty_store_restores_its_own_time() {
             std::fs::remove_file(file.path()).unwrap();
         }
     }
-    assert_eq!(locate(&[&archive], None).unwrap().keys(place.path(), |_| true).unwrap(), []);
+    assert_eq!(values(&locate(&[&archive], None).unwrap(), place.path(), ""), []);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -112,7 +116,7 @@ async fn the_oldest_files_are_deleted_above_the_size_limit() {
     write(&cluster, metrics, "k", "last").await;
     assert!(locate(&[place.path()], first).unwrap_err().to_string().contains("it begins at"));
     let newest = locate(&[place.path()], None).unwrap();
-    assert_eq!(newest.keys(place.path(), |_| true).unwrap(), [("k".into(), "last".into())]);
+    assert_eq!(values(&newest, place.path(), ""), [("k".into(), "last".into())]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -148,7 +152,7 @@ async fn a_store_that_is_set_back_begins_a_new_archive() {
     cluster.leader().await;
     write(&cluster, metrics, "d", "new").await;
     let keys = |time: Option<Timestamp>| {
-        let found = locate(&[&archive], time).unwrap().keys(place.path(), |_| true).unwrap();
+        let found = values(&locate(&[&archive], time).unwrap(), place.path(), "");
         Vec::from_iter(found.into_iter().map(|(key, _)| key))
     };
     assert_eq!(keys(None), ["a", "c", "d"]);

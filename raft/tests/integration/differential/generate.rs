@@ -147,6 +147,7 @@ impl Generator {
     fn range(&mut self, now: Now) -> pb::RangeRequest {
         let bound = |this: &mut Self| if this.one_in(8) { this.revision(now) } else { 0 };
         pb::RangeRequest {
+            max_bytes: 0,
             key: if self.one_in(6) { "\0".into() } else { self.key().into() },
             range_end: if self.one_in(4) { "\0".into() } else { self.end().into() },
             limit: self.pick(&[0, 0, 0, 1, 2, 3, 5, 20, -1, i64::MAX]),

@@ -150,8 +150,7 @@ impl Side {
                 let Some(watch_id) = self.streams[stream].watches().first().copied() else {
                     return Ok("nothing to cancel".into());
                 };
-                let cancel = RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id });
-                self.control(stream, cancel).await
+                self.cancel(stream, watch_id).await
             }
             Op::Progress(stream) => {
                 self.control(stream, RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await
@@ -183,6 +182,10 @@ impl Side {
             })
         });
         answer(asked, |said| &mut said.header)
+    }
+
+    pub(crate) async fn cancel(&self, stream: usize, watch_id: i64) -> Answer {
+        self.control(stream, RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id })).await
     }
 
     /// Sends a request on a watch stream and waits for its answer.

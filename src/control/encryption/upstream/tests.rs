@@ -12,7 +12,7 @@ use serde_json::Value;
 use std::sync::LazyLock;
 
 use super::*;
-use crate::{decrypt, import};
+use crate::Offline;
 
 /// The key, the stored value and the served object.
 static SAMPLES: LazyLock<Vec<(String, Bytes, Value)>> = LazyLock::new(|| {
@@ -26,13 +26,18 @@ static SAMPLES: LazyLock<Vec<(String, Bytes, Value)>> = LazyLock::new(|| {
 
 const ENCRYPTION: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/upstream/testdata/encryption.yaml");
 
-fn stored() -> Vec<(String, Bytes)> {
-    SAMPLES.iter().map(|(key, value, _)| (key.clone(), value.clone())).collect()
+async fn import(providers: &Offline) -> Vec<Result<(Bytes, Bytes), Unreadable>> {
+    let mut imported = Vec::new();
+    for (key, value, _) in SAMPLES.iter() {
+        imported.push(providers.import(key, value.clone()).await.unwrap());
+    }
+    imported
 }
 
 #[tokio::test]
 async fn values_become_the_objects_that_kubernetes_served() {
-    let imported = import(Some(ENCRYPTION.into()), stored()).await.unwrap();
+    let providers = Offline::new(ENCRYPTION.as_ref()).unwrap();
+    let imported = import(&providers).await;
     let mut wrong = Vec::new();
     for ((key, stored, served), imported) in SAMPLES.iter().zip(imported) {
         let (json, value) = imported.unwrap_or_else(|why| panic!("{key}: {why}"));
@@ -41,7 +46,7 @@ async fn values_become_the_objects_that_kubernetes_served() {
         }
         assert_eq!(canonical(&json), Ok(None), "{key}");
         assert_eq!(value.starts_with(b"k8s:enc:"), stored.starts_with(b"k8s:enc:"), "{key}");
-        assert_eq!(decrypt(ENCRYPTION.into(), vec![(key.clone(), value)]).await.unwrap()[0].1, json, "{key}");
+        assert_eq!(providers.decrypt(key, value).await, json, "{key}");
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n\n"));
 }
@@ -51,8 +56,8 @@ async fn a_missing_key_is_named() {
     let other = tempfile::NamedTempFile::new().unwrap();
     let text = std::fs::read_to_string(ENCRYPTION).unwrap();
     std::fs::write(other.path(), text.replacen("name: test", "name: other", 1)).unwrap();
-    for (file, count) in [(Some(other.path().to_owned()), 1), (None, 4)] {
-        let imported = import(file, stored()).await.unwrap();
+    for (providers, count) in [(Offline::new(other.path()).unwrap(), 1), (Offline::default(), 4)] {
+        let imported = import(&providers).await;
         let failures: Vec<_> = imported.into_iter().filter_map(Result::err).collect();
         assert_eq!(failures.len(), count, "{failures:?}");
         assert!(
