@@ -4,7 +4,10 @@
 //! The rows are in Kubernetes' order of group and version preference. The API server decides which resources are
 //! enabled (`--runtime-config`). A kind keeps the storage version that it first had, so that a rollback can read it.
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    collections::HashSet,
+    sync::{Arc, OnceLock},
+};
 
 mod admission;
 mod apps;
@@ -17,6 +20,7 @@ mod extension;
 mod index;
 mod networking;
 mod node;
+mod order;
 mod resource;
 mod row;
 mod storage;
@@ -25,8 +29,11 @@ mod verbs;
 pub use crate::columns::{Cell, Column};
 use index::Index;
 pub use meta::group::{GroupKind, GroupResource, GroupVersionKind, is_same_group};
+use order::Place;
+pub use order::{VersionPriority, version_priority};
 pub use resource::{Resource, Scaling, SharedByVersions, Subresource};
 use row::GroupRows;
+use rpds::RedBlackTreeMapSync;
 pub use verbs::Verbs;
 
 /// Groups and versions in the order in which clients prefer them.
@@ -55,8 +62,10 @@ const GROUPS: &[&[GroupRows]] = &[
 #[derive(Clone, Debug, Default)]
 pub struct Catalog {
     resources: Arc<Vec<Arc<Resource>>>,
-    by_plural: Arc<Index>,
-    by_kind: Arc<Index>,
+    /// The resources of CustomResourceDefinitions. They follow the others.
+    defined: RedBlackTreeMapSync<Place, Arc<Resource>>,
+    by_plural: Index,
+    by_kind: Index,
 }
 
 impl Catalog {
@@ -74,22 +83,37 @@ impl Catalog {
 
     /// A catalog of these resources, in this order.
     pub fn new(resources: Vec<Arc<Resource>>) -> Self {
-        let (by_plural, by_kind) =
-            (Index::new(&resources, |r| &r.plural), Index::new(&resources, |r| &r.kind));
-        Self { resources: Arc::new(resources), by_plural: Arc::new(by_plural), by_kind: Arc::new(by_kind) }
+        let mut catalog = Self::default();
+        resources.iter().for_each(|resource| catalog.index(resource));
+        Self { resources: Arc::new(resources), ..catalog }
     }
 
-    /// A copy of this catalog with its custom resources replaced by `custom`.
+    fn index(&mut self, resource: &Arc<Resource>) {
+        self.by_plural.add(&resource.plural, resource);
+        self.by_kind.add(&resource.kind, resource);
+    }
+
+    /// A copy of this catalog with the custom resources `old` replaced by `new`, which has the preferred version of each
+    /// first. The cost does not depend on the other resources.
     #[must_use]
-    pub fn with(&self, custom: impl IntoIterator<Item = Arc<Resource>>) -> Self {
-        let builtin = self.resources.iter().filter(|r| !r.custom).cloned();
-        Self::new(builtin.chain(custom).collect())
+    pub fn replacing(&self, old: &[Arc<Resource>], new: &[Arc<Resource>]) -> Self {
+        let mut catalog = self.clone();
+        for resource in old {
+            catalog.defined.remove_mut(&Place::of(resource));
+            catalog.by_plural.remove(&resource.plural, resource);
+            catalog.by_kind.remove(&resource.kind, resource);
+        }
+        for resource in new {
+            catalog.defined.insert_mut(Place::of(resource), resource.clone());
+            catalog.index(resource);
+        }
+        catalog
     }
 
     /// A copy of this catalog with only the resources that `keep` accepts.
     #[must_use]
     pub fn only(&self, keep: impl Fn(&Resource) -> bool) -> Self {
-        Self::new(self.resources.iter().filter(|r| keep(r)).cloned().collect())
+        Self::new(self.iter().filter(|r| keep(r)).cloned().collect())
     }
 
     /// A copy of this catalog that serves the resources that `is_enabled` accepts. It also has their storage versions,
@@ -136,18 +160,26 @@ impl Catalog {
 
     /// All resources, in the order in which clients prefer groups and versions.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Resource>> {
-        self.resources.iter()
+        self.resources.iter().chain(self.defined.values())
+    }
+
+    /// The resources of a group, in the same order.
+    pub fn of_group(&self, group: &str) -> impl Iterator<Item = &Arc<Resource>> {
+        let is_own = move |resource: &&Arc<Resource>| is_same_group(&resource.group, group);
+        let defined = self.defined.range(Place::before(group)..).map(|(_, resource)| resource);
+        self.resources.iter().filter(is_own).chain(defined.take_while(is_own))
+    }
+
+    /// The resources with this name, in all groups and versions.
+    pub fn named(&self, plural: &str) -> impl Iterator<Item = &Arc<Resource>> {
+        self.by_plural.groups(plural).iter().flatten()
     }
 
     /// The groups and versions that are served, in order, each once.
     pub fn group_versions(&self) -> Vec<(&str, &str)> {
-        let mut seen: Vec<(&str, &str)> = Vec::new();
-        for r in self.iter().filter(|r| r.is_served()) {
-            if !seen.contains(&(&r.group, &r.version)) {
-                seen.push((&r.group, &r.version));
-            }
-        }
-        seen
+        let mut seen = HashSet::new();
+        let served = self.iter().filter(|r| r.is_served()).map(|r| (r.group.as_str(), r.version.as_str()));
+        served.filter(|pair| seen.insert(*pair)).collect()
     }
 }
 

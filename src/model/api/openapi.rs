@@ -6,15 +6,15 @@
 mod aggregated;
 mod custom;
 mod definitions;
+mod encoded;
 mod paths;
 mod protobuf;
 mod v2;
 mod v3;
 
 pub use aggregated::Part;
-pub use protobuf::encode as protobuf;
-pub use v2::document as v2;
-pub use v3::{document as v3, index as v3_index};
+pub use v2::{as_json as v2_json, as_protobuf as v2_protobuf};
+pub use v3::{as_json as v3_json, index as v3_index};
 
 /// The Accept values that request v2 as protobuf. kubectl before 1.27 sends the first, whose `@` makes it an
 /// invalid media type, so it must never appear in a response.

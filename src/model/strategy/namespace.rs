@@ -10,6 +10,7 @@ use api::{
     },
     schema::defaults::fill,
 };
+use std::collections::HashSet;
 
 const SPEC_FINALIZERS: &str = "spec.finalizers";
 
@@ -57,10 +58,10 @@ impl Strategy for Namespace {
     }
 
     fn validate(&self, new: &Object, old: Option<&Object>) -> Vec<FieldError> {
-        let known = old.map(|old| old.list_at(SPEC_FINALIZERS)).unwrap_or_default();
+        let known: HashSet<_> = old.into_iter().flat_map(|old| old.list_at(SPEC_FINALIZERS)).collect();
         let mut errors = Vec::new();
         for (i, added) in
-            new.list_at(SPEC_FINALIZERS).iter().enumerate().filter(|(_, name)| !known.contains(name))
+            new.list_at(SPEC_FINALIZERS).iter().enumerate().filter(|(_, name)| !known.contains(*name))
         {
             let at =
                 if old.is_some() { Path::new(SPEC_FINALIZERS).index(i) } else { Path::new(SPEC_FINALIZERS) };

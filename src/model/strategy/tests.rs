@@ -56,3 +56,31 @@ fn mistakes_in_long_lists() {
     node.set_meta("finalizers", many(|i| json!(format!("example.com/f{i}"))));
     assert_eq!(soon(move || validate(&nodes, "", &node, Some(&node))).len(), 0);
 }
+
+#[test]
+fn one_repetition_in_a_long_list() {
+    let name = |i: usize| format!("v{}", i % (ITEMS - 1));
+    let names = many(|i| json!(name(i)));
+    let requests = many(|i| json!({"audience": name(i)}));
+    let webhooks = json!([{"admissionReviewVersions": names}]);
+    for (group, plural, field, value) in [
+        ("storage.k8s.io", "csidrivers", "spec", json!({"tokenRequests": requests})),
+        ("storage.k8s.io", "csinodes", "spec", json!({"drivers": [{"topologyKeys": names}]})),
+        ("admissionregistration.k8s.io", "validatingwebhookconfigurations", "webhooks", webhooks),
+    ] {
+        let resource = Catalog::builtin().find(group, "v1", plural).unwrap().clone();
+        let object = Object::try_from(json!({"metadata": {"name": "a"}, field: value})).unwrap();
+        let errors = validate(&resource, "", &object, None);
+        let repeated = errors.iter().filter(|error| error.value == Some(json!("v0")));
+        assert_eq!(repeated.count(), 1, "{plural}");
+    }
+}
+
+#[test]
+fn only_the_new_finalizers_of_a_namespace_are_checked() {
+    let (namespaces, old) = core("namespaces", json!({"finalizers": many(|i| json!(format!("f{i}")))}));
+    let (_, new) = core("namespaces", json!({"finalizers": many(|i| json!(format!("f{}", i + 1)))}));
+    let errors = crate::of(&namespaces).validate(&new, Some(&old));
+    let fields: Vec<&str> = errors.iter().map(|error| error.field.as_str()).collect();
+    assert_eq!(fields, [format!("spec.finalizers[{}]", ITEMS - 1)]);
+}

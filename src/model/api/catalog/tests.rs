@@ -62,10 +62,30 @@ fn finding() {
     assert_eq!(catalog.preferred("autoscaling", "horizontalpodautoscalers").unwrap().version, "v2");
     assert!(catalog.find("", "v1", "node").is_none());
     let custom = Resource { group: "x.io".into(), custom: true, ..Resource::clone(nodes) };
-    let with = catalog.with([Arc::new(custom)]);
-    assert!(with.find("x.io", "v1", "nodes").is_some());
-    assert!(with.with([]).find("x.io", "v1", "nodes").is_none());
+    let custom = [Arc::new(custom)];
+    let with = catalog.replacing(&[], &custom);
+    assert!(with.find("x.io", "v1", "nodes").is_some() && catalog.find("x.io", "v1", "nodes").is_none());
+    assert!(with.replacing(&custom, &[]).find("x.io", "v1", "nodes").is_none());
     assert_eq!(catalog.group_versions()[0], ("", "v1"));
+}
+
+#[test]
+fn custom_resources_are_ordered_by_group_version_and_name() {
+    let builtin = Catalog::builtin();
+    let nodes = builtin.find("", "v1", "nodes").unwrap();
+    let custom = |path: &str| {
+        let [group, version, plural] =
+            path.split('/').map(String::from).collect::<Vec<_>>().try_into().unwrap();
+        Arc::new(Resource { group, version, plural, custom: true, ..Resource::clone(nodes) })
+    };
+    let first = ["b.io/v2/cats", "b.io/v1beta1/cats"].map(custom);
+    let catalog =
+        builtin.replacing(&[], &first).replacing(&[], &["b.io/v1/ants", "a.io/v1/cats"].map(custom));
+    let path = |r: &Arc<Resource>| format!("{}/{}/{}", r.group, r.version, r.plural);
+    let all: Vec<String> = catalog.iter().skip(builtin.iter().count()).map(path).collect();
+    assert_eq!(all, ["a.io/v1/cats", "b.io/v2/cats", "b.io/v1/ants", "b.io/v1beta1/cats"]);
+    assert_eq!(catalog.of_group("b.io").map(path).collect::<Vec<_>>(), all[1..]);
+    assert_eq!(catalog.replacing(&first, &[]).named("cats").map(path).collect::<Vec<_>>(), all[..1]);
 }
 
 #[test]

@@ -26,6 +26,10 @@ fn expressions() {
     check("has(object.metadata.labels) && object.metadata.labels['a'].startsWith('b')", Ok(true));
     check("object.spec.ports.exists(port, port == 443)", Ok(true));
     check("!has(object.status)", Ok(true));
+    check("sets.equivalent(['a', 'b', 'a'], ['b', 'a'])", Ok(true));
+    check("sets.contains(['a'], ['a', 'b'])", Ok(false));
+    check("sets.intersects(['api', 'web'], [object.metadata.name])", Ok(true));
+    check("sets.intersects(object.spec.ports, ['80'])", Ok(false));
     check("object.metadata.missing == 'x'", Err("no such key: missing"));
     check("object.spec.replicas", Err("expected a bool"));
     check("... [] bad expression", Err("ERROR"));

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
+use super::encoded::{Entries, Sections};
+
 const DEFINITIONS: &str = "#/definitions/";
 const KINDS: &str = "x-kubernetes-group-version-kind";
 /// Prefixes of Kubernetes' own types. Every server publishes them, and only the first copy is kept.
@@ -58,11 +60,11 @@ impl Part {
 
     /// Adds the part to a v2 document, unless the document already has one of its paths (`metrics.k8s.io`).
     /// Conflicting definition names get a suffix, as upstream: `_v2`, `_v3`.
-    pub fn add_to(&self, document: &mut Value) {
-        if self.paths.keys().any(|path| document["paths"].get(path).is_some()) {
+    pub(super) fn add_to(&self, document: &mut Sections) {
+        if self.paths.keys().any(|path| document.paths.contains(path)) {
             return;
         }
-        let renamed = self.renamed(&document["definitions"]);
+        let renamed = self.renamed(&document.definitions);
         let copy = |value: &Value| {
             let mut value = value.clone();
             references(&mut value, &mut |reference| {
@@ -73,21 +75,21 @@ impl Part {
             value
         };
         for (path, item) in &self.paths {
-            document["paths"][path] = copy(item);
+            document.paths.insert(path.clone(), &copy(item));
         }
         for (name, definition) in &self.definitions {
-            let place = &mut document["definitions"][renamed.get(name).unwrap_or(name)];
-            if place.is_null() {
-                *place = copy(definition);
+            let name = renamed.get(name).unwrap_or(name);
+            if !document.definitions.contains(name) {
+                document.definitions.insert(name.clone(), &copy(definition));
             }
         }
     }
 
     /// New names for the definitions whose names conflict with `taken`.
-    fn renamed(&self, taken: &Value) -> BTreeMap<String, String> {
+    fn renamed(&self, taken: &Entries) -> BTreeMap<String, String> {
         let is_shared = |name: &str| SHARED_PREFIXES.iter().any(|prefix| name.starts_with(*prefix));
-        let is_free = |name: &String| taken.get(name).is_none() && !self.definitions.contains_key(name);
-        let clashing = self.definitions.keys().filter(|name| taken.get(*name).is_some() && !is_shared(name));
+        let is_free = |name: &String| !taken.contains(name) && !self.definitions.contains_key(name);
+        let clashing = self.definitions.keys().filter(|name| taken.contains(name) && !is_shared(name));
         let free = |name: &str| (2..u32::MAX).map(|n| format!("{name}_v{n}")).find(is_free);
         clashing.filter_map(|name| Some((name.clone(), free(name)?))).collect()
     }
@@ -161,7 +163,10 @@ mod tests {
         let cup = json!({"properties": {"metadata": to(META), "next": to("Cup")},
             (KINDS): [own, {"group": "", "version": "v1", "kind": "Pod"}]});
         let part = Part::new(&remote(&cup), "tea", "v1").unwrap();
-        let mut document = json!({"paths": {}, "definitions": {"Cup": {}, (META): {}}});
+        let mut document = Sections { paths: Entries::json(), definitions: Entries::json() };
+        for name in ["Cup", META] {
+            document.definitions.insert(name.to_owned(), &json!({}));
+        }
         let cup = json!({"properties": {"metadata": to(META), "next": to("Cup_v2")}, (KINDS): [own]});
         let expect = json!({
             "paths": {(CUPS): {"parameters": [{"in": "body", "schema": to("Cup_v2")}]}},
@@ -169,7 +174,8 @@ mod tests {
         });
         for _ in 0..2 {
             part.add_to(&mut document);
-            assert_eq!(document, expect);
+            let written = document.json(&json!({"paths": null, "definitions": null}));
+            assert_eq!(String::from_utf8(written).unwrap(), expect.to_string());
         }
     }
 

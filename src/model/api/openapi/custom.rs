@@ -1,6 +1,8 @@
 //! Converts a CRD's schema for publishing. Kubernetes' extensions are also expressed in standard OpenAPI, and
 //! keywords that v2 lacks are removed for v2.
 
+use std::collections::HashSet;
+
 use serde_json::{Map, Value, json};
 
 use super::definitions::Flavor;
@@ -95,10 +97,10 @@ fn downgrade(map: &mut Schema) {
     let nullable = |part: &Value| part["nullable"] == true;
     let others = map.get("additionalProperties").is_some_and(nullable);
     let properties = map.get("properties").and_then(Value::as_object).into_iter().flatten();
-    let optional: Vec<String> =
+    let optional: HashSet<String> =
         properties.filter(|(_, part)| nullable(part)).map(|(name, _)| name.clone()).collect();
     if let Some(Value::Array(required)) = map.get_mut("required") {
-        required.retain(|name| !others && !optional.iter().any(|other| name == other));
+        required.retain(|name| !others && name.as_str().is_none_or(|name| !optional.contains(name)));
         if required.is_empty() {
             map.remove("required");
         }

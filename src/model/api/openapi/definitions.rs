@@ -1,11 +1,9 @@
 //! Schemas of kinds as OpenAPI writes them, from the table of built-in types or from a CRD.
 
-use std::collections::BTreeMap;
-
 use meta::GroupVersionKind;
 use serde_json::{Map, Value, json};
 
-use super::custom;
+use super::{custom, encoded::Entries};
 use crate::{
     catalog::Resource,
     schema::types::{self, Field, Shape, Type},
@@ -34,12 +32,12 @@ impl Flavor {
 /// The definitions of a document: the requested ones and all that they reference.
 pub(super) struct Definitions {
     flavor: Flavor,
-    pub(super) all: BTreeMap<String, Value>,
+    pub(super) all: Entries,
 }
 
 impl Definitions {
-    pub(super) fn new(flavor: Flavor) -> Self {
-        Self { flavor, all: BTreeMap::new() }
+    pub(super) fn new(flavor: Flavor, all: Entries) -> Self {
+        Self { flavor, all }
     }
 
     /// A reference to a kind's definition, which is added along with its dependencies.
@@ -63,10 +61,10 @@ impl Definitions {
 
     fn of_type(&mut self, t: &'static Type) -> Value {
         let name = format!("io.k8s.{}", t.name);
-        if !self.all.contains_key(&name) {
-            self.all.insert(name.clone(), Value::Null);
+        if !self.all.contains(&name) {
+            self.all.insert(name.clone(), &Value::Null);
             let definition = self.definition(t);
-            self.all.insert(name.clone(), definition);
+            self.all.insert(name.clone(), &definition);
         }
         json!({"$ref": self.flavor.reference(&name)})
     }
@@ -173,10 +171,10 @@ impl Definitions {
     fn custom(&mut self, resource: &Resource, kind: &str) -> Value {
         let reversed: Vec<_> = resource.group.rsplit('.').collect();
         let name = format!("{}.{}.{kind}", reversed.join("."), resource.version);
-        if !self.all.contains_key(&name) {
-            self.all.insert(name.clone(), Value::Null);
+        if !self.all.contains(&name) {
+            self.all.insert(name.clone(), &Value::Null);
             let definition = self.custom_definition(resource, kind);
-            self.all.insert(name.clone(), definition);
+            self.all.insert(name.clone(), &definition);
         }
         json!({"$ref": self.flavor.reference(&name)})
     }

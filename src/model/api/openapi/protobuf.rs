@@ -5,6 +5,7 @@
 
 use serde_json::{Map, Value};
 
+use super::encoded::{Entries, Sections};
 use crate::codec::protobuf::Message;
 
 impl Message {
@@ -55,6 +56,18 @@ impl Message {
         self.message(tag, &entry);
     }
 
+    /// Writes a map whose values are already encoded.
+    fn section(&mut self, tag: u32, entry_tag: u32, entries: &Entries) {
+        let start = self.open(tag);
+        for (name, bytes) in entries.iter() {
+            let entry = self.open(entry_tag);
+            self.bytes(1, name.as_bytes());
+            self.bytes(2, bytes);
+            self.close(entry);
+        }
+        self.close(start);
+    }
+
     /// Writes the vendor extensions (`x-…`).
     fn extensions(&mut self, tag: u32, map: &Map<String, Value>) {
         for (name, value) in map.iter().filter(|(name, _)| name.starts_with("x-")) {
@@ -78,24 +91,27 @@ fn fields(value: &Value) -> &Map<String, Value> {
     value.as_object().unwrap_or_else(|| empty())
 }
 
-/// A v2 document (JSON) as `application/com.github.proto-openapi.spec.v2@v1.0+protobuf`.
-pub fn encode(document: &Value) -> Vec<u8> {
-    let mut out = Message::default();
+/// An empty section of paths.
+pub(super) fn paths() -> Entries {
+    Entries::new(|item| path_item(fields(item)).0)
+}
+
+/// An empty section of definitions.
+pub(super) fn definitions() -> Entries {
+    Entries::new(|definition| schema(fields(definition)).0)
+}
+
+/// A v2 document as `application/com.github.proto-openapi.spec.v2@v1.0+protobuf`. The paths and definitions
+/// are taken from `sections`.
+pub(super) fn encode(document: &Value, sections: &Sections) -> Vec<u8> {
+    let mut out = Message(sections.buffer());
     out.text(1, document.get("swagger"));
     let mut info = Message::default();
     info.text(1, document["info"].get("title"));
     info.text(2, document["info"].get("version"));
     out.message(2, &info);
-    let mut paths = Message::default();
-    for (path, item) in entries(document.get("paths")) {
-        paths.named(2, path, &path_item(fields(item)));
-    }
-    out.message(8, &paths);
-    let mut definitions = Message::default();
-    for (name, definition) in entries(document.get("definitions")) {
-        definitions.named(1, name, &schema(fields(definition)));
-    }
-    out.message(9, &definitions);
+    out.section(8, 2, &sections.paths);
+    out.section(9, 1, &sections.definitions);
     for requirement in document["security"].as_array().into_iter().flatten() {
         let mut message = Message::default();
         for (name, _) in entries(Some(requirement)) {
@@ -256,6 +272,16 @@ fn nested(out: &mut Message, map: &Map<String, Value>) {
     }
 }
 
+/// Encodes a document that has its paths and definitions in it.
+#[cfg(test)]
+pub(super) fn of_tree(document: &Value) -> Vec<u8> {
+    let mut sections = Sections { paths: paths(), definitions: definitions() };
+    for (name, section) in [("paths", &mut sections.paths), ("definitions", &mut sections.definitions)] {
+        entries(document.get(name)).for_each(|(name, value)| section.insert(name.clone(), value));
+    }
+    encode(document, &sections)
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -266,12 +292,12 @@ mod tests {
     fn bytes_of_a_small_document() {
         let document = json!({"swagger": "2.0", "info": {"title": "t", "version": "v"}, "definitions": {"d": {"type": "string", "x-a": 1}}});
         let expect: &[u8] = b"\x0a\x032.0\x12\x06\x0a\x01t\x12\x01v\x42\x00\x4a\x20\x0a\x1e\x0a\x01d\x12\x19\xb2\x01\x08\x0a\x06string\xfa\x01\x0b\x0a\x03x-a\x12\x04\x12\x021\n\x6a\x00";
-        assert_eq!(encode(&document), expect, "{:?}", String::from_utf8_lossy(&encode(&document)));
+        assert_eq!(of_tree(&document), expect, "{:?}", String::from_utf8_lossy(&of_tree(&document)));
     }
 
     #[test]
     fn the_whole_document_is_well_formed() {
-        let bytes = encode(&crate::openapi::v2(&crate::Catalog::builtin()));
+        let bytes = crate::openapi::v2_protobuf(&crate::Catalog::builtin(), &[]);
         assert!(bytes.len() > 1_000_000);
         // Every top-level field can be skipped by its length.
         let (mut at, mut tags) = (0, Vec::new());

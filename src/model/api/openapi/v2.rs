@@ -1,10 +1,15 @@
 //! OpenAPI v2 (Swagger), as kubectl before 1.27 and many tools read it.
 
+use std::sync::Arc;
+
 use serde_json::{Map, Value, json};
 
 use super::{
+    aggregated::Part,
     definitions::{Definitions, Flavor},
+    encoded::{Entries, Sections},
     paths::{self, Body, Operation, Parameter, ResponseType},
+    protobuf,
 };
 use crate::catalog::{Catalog, Resource};
 
@@ -23,22 +28,39 @@ pub(super) fn patches(resource: &Resource) -> &'static [&'static str] {
     if resource.custom { &PATCHES[..2] } else { PATCHES }
 }
 
-/// The document at `/openapi/v2`.
-pub fn document(catalog: &Catalog) -> Value {
-    let mut definitions = Definitions::new(Flavor::V2);
-    let mut all = Map::new();
+/// The document at `/openapi/v2` as JSON, with the parts of extension API servers.
+pub fn as_json(catalog: &Catalog, parts: &[Arc<Part>]) -> Vec<u8> {
+    sections(catalog, parts, Entries::json(), Entries::json()).json(&frame())
+}
+
+/// The same document as protobuf.
+pub fn as_protobuf(catalog: &Catalog, parts: &[Arc<Part>]) -> Vec<u8> {
+    protobuf::encode(&frame(), &sections(catalog, parts, protobuf::paths(), protobuf::definitions()))
+}
+
+fn sections(catalog: &Catalog, parts: &[Arc<Part>], mut all: Entries, definitions: Entries) -> Sections {
+    let mut definitions = Definitions::new(Flavor::V2, definitions);
     for resource in catalog.iter().filter(|r| r.is_served()) {
         for item in paths::of(resource) {
             let value =
                 item.to_json(|operation| write(resource, operation, &mut definitions), variable, query);
-            all.insert(item.path, value);
+            all.insert(item.path, &value);
         }
     }
+    let mut sections = Sections { paths: all, definitions: definitions.all };
+    for part in parts {
+        part.add_to(&mut sections);
+    }
+    sections
+}
+
+/// The document without its paths and definitions.
+fn frame() -> Value {
     json!({
         "swagger": "2.0",
         "info": {"title": "Kubernetes", "version": "v1.37.0"},
-        "paths": all,
-        "definitions": definitions.all,
+        "paths": null,
+        "definitions": null,
         "security": [{"BearerToken": []}],
         "securityDefinitions": {
             "BearerToken": {"description": "Bearer Token authentication", "type": "apiKey", "name": "authorization", "in": "header"},
@@ -107,4 +129,24 @@ fn write(resource: &Resource, operation: &Operation, definitions: &mut Definitio
         out["parameters"] = parameters.into();
     }
     out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_encodings_are_those_of_the_whole_tree() {
+        let cup = json!({"get": {"responses": {"200": {"schema": {"$ref": "#/definitions/Cup"}}}}});
+        let remote = json!({"paths": {"/apis/tea/v1/cups": cup}, "definitions": {"Cup": {"type": "object"}}});
+        let parts = [Arc::new(Part::new(&remote, "tea", "v1").unwrap())];
+        let catalog = Catalog::builtin().only(|r| r.group == "apps");
+        let bytes = as_json(&catalog, &parts);
+        let tree: Value = serde_json::from_slice(&bytes).unwrap();
+        assert_eq!(tree["paths"]["/apis/tea/v1/cups"], cup);
+        assert_eq!(tree["definitions"]["Cup"], remote["definitions"]["Cup"]);
+        assert!(tree["definitions"]["io.k8s.api.apps.v1.Deployment"].is_object());
+        assert_eq!(bytes, serde_json::to_vec(&tree).unwrap());
+        assert_eq!(as_protobuf(&catalog, &parts), protobuf::of_tree(&tree));
+    }
 }

@@ -1,12 +1,16 @@
 //! OpenAPI v3: an index, and a document for each group and version. kubectl explain, apply and validation
 //! read these.
 
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::{
+    collections::HashMap,
+    hash::{DefaultHasher, Hash, Hasher},
+};
 
 use serde_json::{Map, Value, json};
 
 use super::{
     definitions::{Definitions, Flavor},
+    encoded::{Entries, Sections},
     paths::{self, Body, Operation, Parameter, ResponseType},
     v2::patches,
 };
@@ -15,10 +19,14 @@ use crate::catalog::{Catalog, Resource};
 /// The index at `/openapi/v3`: a relative URL per group and version, with a hash that changes with the
 /// document.
 pub fn index(catalog: &Catalog) -> Value {
+    let mut resources: HashMap<(&str, &str), Vec<&Resource>> = HashMap::new();
+    for r in catalog.iter() {
+        resources.entry((r.group.as_str(), r.version.as_str())).or_default().push(r);
+    }
     let mut all = Map::new();
     for (group, version) in catalog.group_versions() {
         let path = paths::root(group, version);
-        let hash = fingerprint(catalog, group, version);
+        let hash = fingerprint(&resources[&(group, version)]);
         let url = format!("/openapi/v3{path}?hash={hash:016X}");
         all.insert(path[1..].to_owned(), json!({"serverRelativeURL": url}));
     }
@@ -26,10 +34,10 @@ pub fn index(catalog: &Catalog) -> Value {
 }
 
 /// A hash that is equal on all API servers with the same release and catalog.
-fn fingerprint(catalog: &Catalog, group: &str, version: &str) -> u64 {
+fn fingerprint(resources: &[&Resource]) -> u64 {
     let mut hasher = DefaultHasher::new();
     env!("CARGO_PKG_VERSION").hash(&mut hasher);
-    for r in catalog.iter().filter(|r| r.group == group && r.version == version) {
+    for r in resources {
         (&r.plural, &r.kind, &r.list_kind, r.namespaced).hash(&mut hasher);
         r.subresources.iter().for_each(|s| s.name.hash(&mut hasher));
         r.schema.as_ref().and_then(|s| s.source()).hash(&mut hasher);
@@ -40,28 +48,31 @@ fn fingerprint(catalog: &Catalog, group: &str, version: &str) -> u64 {
 
 /// The document at `/openapi/v3/apis/GROUP/VERSION`; `None` if the catalog has no resource in that group and
 /// version.
-pub fn document(catalog: &Catalog, group: &str, version: &str) -> Option<Value> {
-    let mut definitions = Definitions::new(Flavor::V3);
-    let mut all = Map::new();
-    for resource in catalog.iter().filter(|r| r.group == group && r.version == version && r.is_served()) {
+pub fn as_json(catalog: &Catalog, group: &str, version: &str) -> Option<Vec<u8>> {
+    let mut definitions = Definitions::new(Flavor::V3, Entries::json());
+    let mut all = Entries::json();
+    for resource in catalog.of_group(group).filter(|r| r.version == version && r.is_served()) {
         for item in paths::of(resource) {
             let value =
                 item.to_json(|operation| write(resource, operation, &mut definitions), variable, query);
-            all.insert(item.path, value);
+            all.insert(item.path, &value);
         }
     }
-    (!all.is_empty()).then(|| {
-        json!({
-            "openapi": "3.0.0",
-            "info": {"title": "Kubernetes", "version": "v1.37.0"},
-            "paths": all,
-            "components": {
-                "schemas": definitions.all,
-                "securitySchemes": {
-                    "BearerToken": {"type": "apiKey", "description": "Bearer Token authentication", "name": "authorization", "in": "header"},
-                },
+    (!all.is_empty()).then(|| Sections { paths: all, definitions: definitions.all }.json(&frame()))
+}
+
+/// The document without its paths and schemas.
+fn frame() -> Value {
+    json!({
+        "openapi": "3.0.0",
+        "info": {"title": "Kubernetes", "version": "v1.37.0"},
+        "paths": null,
+        "components": {
+            "schemas": null,
+            "securitySchemes": {
+                "BearerToken": {"type": "apiKey", "description": "Bearer Token authentication", "name": "authorization", "in": "header"},
             },
-        })
+        },
     })
 }
 
@@ -136,6 +147,13 @@ mod tests {
 
     use super::*;
 
+    fn document(catalog: &Catalog, group: &str, version: &str) -> Option<Value> {
+        let bytes = as_json(catalog, group, version)?;
+        let tree: Value = serde_json::from_slice(&bytes).unwrap();
+        assert_eq!(String::from_utf8(bytes).unwrap(), tree.to_string());
+        Some(tree)
+    }
+
     #[test]
     fn documents_have_the_fields_that_kubectl_reads() {
         let catalog = Catalog::builtin();
@@ -155,7 +173,16 @@ mod tests {
         let containers = &schemas["io.k8s.api.core.v1.PodSpec"]["properties"]["containers"];
         assert_eq!(containers["x-kubernetes-patch-merge-key"], "name");
         assert_eq!(containers["x-kubernetes-list-map-keys"], json!(["name"]));
-        assert!(super::document(&catalog, "apps", "v9").is_none());
+        assert!(as_json(&catalog, "apps", "v9").is_none());
+    }
+
+    #[test]
+    fn a_hash_changes_only_with_its_group_and_version() {
+        let all = index(&Catalog::builtin());
+        let fewer = index(&Catalog::builtin().only(|r| r.plural != "daemonsets"));
+        let mut paths = all["paths"].as_object().unwrap().clone();
+        paths.retain(|path, entry| fewer["paths"][path] != *entry);
+        assert_eq!(paths.keys().collect::<Vec<_>>(), ["apis/apps/v1"]);
     }
 
     #[test]
@@ -217,7 +244,7 @@ mod tests {
             subresources: Vec::new(),
             ..Resource::clone(&pods)
         };
-        let catalog = Catalog::builtin().with([std::sync::Arc::new(custom)]);
+        let catalog = Catalog::builtin().replacing(&[], &[std::sync::Arc::new(custom)]);
         let three = document(&catalog, "stable.example.com", "v1").unwrap();
         let name = "com.example.stable.v1.CronTab";
         let described = &three["components"]["schemas"][name];
@@ -228,7 +255,7 @@ mod tests {
         let types: Vec<_> = patch["requestBody"]["content"].as_object().unwrap().keys().collect();
         assert_eq!(types, ["application/json-patch+json", "application/merge-patch+json"]);
         assert_eq!(patch["operationId"], "patchStableExampleComV1NamespacedCronTab");
-        let two = crate::openapi::v2(&catalog);
+        let two: Value = serde_json::from_slice(&crate::openapi::v2_json(&catalog, &[])).unwrap();
         let port = &two["definitions"][name]["properties"]["spec"]["properties"]["port"];
         assert_eq!(*port, json!({"x-kubernetes-int-or-string": true}));
         let without = index(&Catalog::builtin());

@@ -16,27 +16,62 @@ const MAX_BYTES: usize = 3 * 1024 * 1024;
 /// # Errors
 /// 400 when the patch is malformed, 413 when it is too long, 422 when an operation does not apply.
 pub fn json(original: Value, patch: &Value) -> Result<Value> {
-    let count = patch.as_array().map_or(0, Vec::len);
-    if count > MAX_OPERATIONS {
-        let text = format!("The allowed maximum operations in a JSON patch is {MAX_OPERATIONS}, got {count}");
-        return Err(Status::too_large(text));
-    }
-    let operations = patch.as_array().filter(|list| list.iter().all(Value::is_object));
-    let operations = operations
-        .ok_or_else(|| Status::bad_request("error decoding patch: a JSON patch is a list of objects"))?;
-    let mut patched = original;
-    // Each copy can double the object, so check its size after every operation.
-    for (i, operation) in operations.iter().enumerate() {
-        let Some(operation) = to_rfc6902(operation.clone(), &patched) else { continue };
-        let operation: [json_patch::PatchOperation; 1] = [serde_json::from_value(operation)
-            .map_err(|e| Status::new(Reason::Invalid, format!("error decoding patch: {e}")))?];
-        json_patch::patch_unsafe(&mut patched, &operation).map_err(|e| unprocessable(&e, i))?;
-        check_depth(&patched, &operation)?;
-        if matches!(operation, [json_patch::PatchOperation::Copy(_)]) {
-            check_size(&patched)?;
+    let mut patching = Patching::new(original, patch)?;
+    patching.advance(MAX_OPERATIONS)?;
+    patching.finish()
+}
+
+/// A patch that is being applied, for a caller that may give up between its operations.
+pub struct Patching<'a> {
+    patched: Value,
+    operations: std::iter::Enumerate<std::slice::Iter<'a, Value>>,
+    /// Each copy can double the object. So their sum is limited, as in Kubernetes.
+    allowance: usize,
+}
+
+impl<'a> Patching<'a> {
+    /// Checks the form of a patch.
+    ///
+    /// # Errors
+    /// 400 when the patch is malformed, 413 when it is too long.
+    pub fn new(original: Value, patch: &'a Value) -> Result<Self> {
+        let count = patch.as_array().map_or(0, Vec::len);
+        if count > MAX_OPERATIONS {
+            let text =
+                format!("The allowed maximum operations in a JSON patch is {MAX_OPERATIONS}, got {count}");
+            return Err(Status::too_large(text));
         }
+        let operations = patch.as_array().filter(|list| list.iter().all(Value::is_object));
+        let operations = operations
+            .ok_or_else(|| Status::bad_request("error decoding patch: a JSON patch is a list of objects"))?;
+        Ok(Self { patched: original, operations: operations.iter().enumerate(), allowance: MAX_BYTES })
     }
-    Ok(patched)
+
+    /// Applies the next `count` operations, and returns whether there are more.
+    ///
+    /// # Errors
+    /// 422 when an operation does not apply, 413 when the copies are too large.
+    pub fn advance(&mut self, count: usize) -> Result<bool> {
+        for (i, operation) in self.operations.by_ref().take(count) {
+            let Some(operation) = to_rfc6902(operation.clone(), &self.patched) else { continue };
+            let operation: [json_patch::PatchOperation; 1] = [serde_json::from_value(operation)
+                .map_err(|e| Status::new(Reason::Invalid, format!("error decoding patch: {e}")))?];
+            json_patch::patch_unsafe(&mut self.patched, &operation).map_err(|e| unprocessable(&e, i))?;
+            check_destination(&self.patched, &operation[0], &mut self.allowance)?;
+        }
+        Ok(self.operations.len() > 0)
+    }
+
+    /// The result, once no operation is left.
+    ///
+    /// # Errors
+    /// 413 when copies have made it too large.
+    pub fn finish(self) -> Result<Value> {
+        if self.allowance < MAX_BYTES {
+            charge(&self.patched, &mut { MAX_BYTES })?;
+        }
+        Ok(self.patched)
+    }
 }
 
 /// Rewrites an operation in Kubernetes' dialect to one of RFC 6902; `None` if there is nothing to do. In that
@@ -86,28 +121,36 @@ fn resolve_negative_indices(path: &str, document: &Value, inserts: bool) -> Stri
 }
 
 /// Checks the depth of the operation's value at its destination, because operations can nest values in each
-/// other.
-fn check_depth(patched: &Value, operation: &[json_patch::PatchOperation]) -> Result<()> {
-    use json_patch::PatchOperation::{Remove, Test};
-    let Some(operation) = operation.first().filter(|o| !matches!(o, Remove(_) | Test(_))) else {
-        return Ok(());
-    };
+/// other. A value that the patch does not contain is charged to `allowance`, which bounds the work too.
+fn check_destination(
+    patched: &Value,
+    operation: &json_patch::PatchOperation,
+    allowance: &mut usize,
+) -> Result<()> {
+    use json_patch::PatchOperation::{Copy, Move, Remove, Test};
     let path = operation.path();
     let above = path.tokens().count();
+    match operation {
+        Remove(_) | Test(_) => return Ok(()),
+        Move(moved) if moved.from.tokens().count() >= above => return Ok(()),
+        _ => {}
+    }
     // A value appended to a list (`-`) is now its last item.
     let end = path.parent().filter(|_| path.as_str().ends_with("/-")).and_then(|list| {
         patched.pointer(list.as_str()).and_then(Value::as_array).and_then(|items| items.last())
     });
     let value = end.or_else(|| patched.pointer(path.as_str())).unwrap_or(&Value::Null);
+    if matches!(operation, Copy(_) | Move(_)) {
+        charge(value, allowance)?;
+    }
     if MAX_DEPTH.checked_sub(above).is_some_and(|left| nests_within(value, left)) {
         return Ok(());
     }
     Err(Status::bad_request(format!("the patched object nests deeper than {MAX_DEPTH} levels")))
 }
 
-fn check_size(value: &Value) -> Result<()> {
-    let mut left = MAX_BYTES;
-    if fits_size(value, &mut left) { Ok(()) } else { Err(Status::too_large(format!("limit is {MAX_BYTES}"))) }
+fn charge(value: &Value, left: &mut usize) -> Result<()> {
+    if fits_size(value, left) { Ok(()) } else { Err(Status::too_large(format!("limit is {MAX_BYTES}"))) }
 }
 
 /// Subtracts the approximate JSON size of `value` from `left`; false if it does not fit.
@@ -181,6 +224,9 @@ mod tests {
         check(json!({}), json!(many), Err(413));
         let bomb: Vec<_> = (0..40).map(|_| json!({"op": "copy", "from": "/a", "path": "/a/-"})).collect();
         check(json!({"a": ["x".repeat(1_000_000)]}), json!(bomb), Err(413));
+        let repeated = |n| (0..n).map(|_| json!({"op": "copy", "from": "/a", "path": "/b"})).collect();
+        assert!(super::json(json!({"a": "x".repeat(1_000_000)}), &repeated(3)).is_ok());
+        check(json!({"a": "x".repeat(1_000_000)}), repeated(4), Err(413));
         let into_itself = |n| (0..n).map(|_| json!({"op": "copy", "from": "/a", "path": "/a/b"})).collect();
         assert!(super::json(json!({"a": {}}), &into_itself(100)).is_ok());
         check(json!({"a": {}}), into_itself(200), Err(400));

@@ -5,7 +5,7 @@
 //! - A field that its manager no longer applies is removed, unless another manager owns it.
 //! - Managers own only fields that their requests can change. Defaults and server changes have no manager.
 
-use std::sync::OnceLock;
+use std::{collections::HashMap, sync::OnceLock};
 
 use meta::{
     Object, Result, Status,
@@ -359,10 +359,24 @@ pub fn has_same_managers(one: &Object, other: &Object) -> bool {
     fn rest(entry: &Value) -> impl Iterator<Item = (&String, &Value)> {
         entry.as_object().into_iter().flatten().filter(|(name, _)| *name != "time")
     }
+    fn owner(entry: &Value) -> [&Value; 4] {
+        ["manager", "operation", "apiVersion", "subresource"].map(|name| &entry[name])
+    }
     let (one, other) = (one.list_at(PATH), other.list_at(PATH));
+    if one.len() != other.len() {
+        return false;
+    }
+    if one == other {
+        return true;
+    }
     // The list is sorted by time, so equal entries may be at different positions.
-    let known = |entry: &Value| other.iter().any(|other| rest(entry).eq(rest(other)));
-    one == other || one.len() == other.len() && one.iter().all(known)
+    let mut by_owner: HashMap<[&Value; 4], Vec<&Value>> = HashMap::new();
+    for entry in other {
+        by_owner.entry(owner(entry)).or_default().push(entry);
+    }
+    one.iter().all(|entry| {
+        by_owner.get(&owner(entry)).is_some_and(|all| all.iter().any(|other| rest(entry).eq(rest(other))))
+    })
 }
 
 /// Whether two objects are equal, ignoring the metadata fields in `ignored`.

@@ -4,6 +4,8 @@
 //! Lists are ordered as upstream: by `$setElementOrder`, or else in the patch's order. Patched items come
 //! before server-only items, unless those preceded them in the original.
 
+use std::collections::{HashMap, HashSet};
+
 use meta::{Result, Status, status::Reason};
 use serde_json::{Map, Value};
 
@@ -11,6 +13,9 @@ use crate::schema::{
     Schema,
     types::{Field, Shape, Type},
 };
+
+/// Each repetition of a merge key merges its item again, with all its lists.
+const MAX_REPEATED_KEYS: usize = 100;
 
 const PATCH: &str = "$patch";
 const RETAIN: &str = "$retainKeys";
@@ -137,7 +142,8 @@ fn retain_keys(original: &mut Json, patch: &Json) -> Result<()> {
     let Some(keys) = keys.as_array() else {
         return Err(Status::bad_request("invalid patch format of retainKeys"));
     };
-    let kept = |name: &String| keys.iter().any(|k| k.as_str() == Some(name));
+    let keys: HashSet<&str> = keys.iter().filter_map(Value::as_str).collect();
+    let kept = |name: &String| keys.contains(name.as_str());
     let stray = patch.iter().find(|(name, value)| !is_directive(name) && !value.is_null() && !kept(name));
     if stray.is_some() {
         return Err(Status::bad_request(
@@ -153,7 +159,10 @@ fn retain_keys(original: &mut Json, patch: &Json) -> Result<()> {
 fn delete_scalars(original: &mut Json, name: &str, values: &Value) {
     match (original.get_mut(name), values) {
         (_, Value::Null) => drop(original.remove(name)),
-        (Some(Value::Array(list)), Value::Array(values)) => list.retain(|item| !values.contains(item)),
+        (Some(Value::Array(list)), Value::Array(values)) => {
+            let values: HashSet<&Value> = values.iter().collect();
+            list.retain(|item| !values.contains(item));
+        }
         _ => {}
     }
 }
@@ -175,27 +184,34 @@ fn merge_list(old: Vec<Value>, patch: &[Value], field: &Field, owner: Option<&Ty
         _ => None,
     };
     let (old, patch) = apply_item_directives(old, patch, key)?;
+    let ids = patch.iter().map(|item| merge_key(item, key)).collect::<Result<HashSet<_>>>()?;
+    if patch.len() - ids.len() > MAX_REPEATED_KEYS {
+        return Err(Status::too_large(format!(
+            "a list in the patch repeats more than {MAX_REPEATED_KEYS} values of {key}"
+        )));
+    }
     let mut list = old.clone();
+    let mut places = Places::of(&old, key);
     for item in &patch {
         let id = merge_key(item, key)?;
-        match list.iter().position(|o| o.get(key) == Some(id)) {
+        match places.get(item) {
             Some(at) => {
                 let (Value::Object(old), Value::Object(item)) = (list[at].take(), item) else { continue };
                 list[at] = Value::Object(merge_map(old, item, item_type)?);
             }
-            None => list.extend(cleaned(item)),
+            None => {
+                let Some(new) = cleaned(item) else { continue };
+                places.first.insert(id, list.len());
+                list.push(new);
+            }
         }
     }
     Ok(ordered(list, &patch, &old, key))
 }
 
 fn merge_scalars(old: Vec<Value>, patch: &[Value]) -> Vec<Value> {
-    let mut merged: Vec<Value> = Vec::with_capacity(old.len() + patch.len());
-    for item in old.iter().chain(patch) {
-        if !merged.contains(item) {
-            merged.push(item.clone());
-        }
-    }
+    let mut seen = HashSet::new();
+    let merged = old.iter().chain(patch).filter(|item| seen.insert(*item)).cloned().collect();
     ordered(merged, patch, &old, "")
 }
 
@@ -206,14 +222,13 @@ fn apply_item_directives(
     patch: &[Value],
     key: &str,
 ) -> Result<(Vec<Value>, Vec<Value>)> {
-    let (mut rest, mut replace) = (Vec::new(), false);
+    let mut rest = Vec::new();
+    let mut deleted = HashSet::new();
+    let mut replace = false;
     for item in patch {
         match item.get(PATCH).map(|p| p.as_str().unwrap_or_default()) {
             None => rest.push(item.clone()),
-            Some("delete") => {
-                let id = merge_key(item, key)?;
-                old.retain(|o| o.get(key) != Some(id));
-            }
+            Some("delete") => _ = deleted.insert(merge_key(item, key)?),
             Some("replace") => replace = true,
             Some("merge") => {
                 return Err(unprocessable("merging lists cannot yet be specified in the patch".to_owned()));
@@ -221,6 +236,7 @@ fn apply_item_directives(
             Some(other) => return Err(Status::bad_request(format!("unknown patch type found: {other}"))),
         }
     }
+    old.retain(|item| item.get(key).is_none_or(|id| !deleted.contains(id)));
     Ok(if replace { (rest, Vec::new()) } else { (old, rest) })
 }
 
@@ -265,45 +281,62 @@ fn set_order(
 fn is_in_order(patch: &[Value], order: &[Value], key: &str) -> bool {
     let mut places = order.iter();
     order.is_empty()
-        || patch
-            .iter()
-            .filter(|item| item.get(PATCH).is_none())
-            .all(|item| places.any(|place| position(std::slice::from_ref(place), item, key).is_some()))
+        || patch.iter().filter(|item| item.get(PATCH).is_none()).all(|item| {
+            places.any(|place| identity(item, key).is_some_and(|id| identity(place, key) == Some(id)))
+        })
 }
 
 /// The server's list after the patch's deletions, with new items filling the freed slots.
 fn after_deletions(before: &[Value], patch: &[Value], key: &str) -> Vec<Value> {
-    let (deleted, new): (Vec<_>, Vec<_>) = patch.iter().cloned().partition(|item| item.get(PATCH).is_some());
-    let mut left: Vec<_> = before
-        .iter()
-        .filter(|item| key.is_empty() || position(&deleted, item, key).is_none())
-        .cloned()
-        .collect();
-    for item in new {
-        if left.len() < before.len() && position(&left, &item, key).is_none() {
-            left.push(item);
-        }
-    }
-    left
+    let (deleted, new): (Vec<_>, Vec<_>) = patch.iter().partition(|item| item.get(PATCH).is_some());
+    let deleted = Places::of(deleted, key);
+    let mut left: Vec<_> =
+        before.iter().filter(|item| key.is_empty() || deleted.get(item).is_none()).collect();
+    let mut known: HashSet<&Value> = left.iter().filter_map(|item| identity(item, key)).collect();
+    let free = before.len() - left.len();
+    left.extend(
+        new.into_iter().filter(|item| identity(item, key).is_none_or(|id| known.insert(id))).take(free),
+    );
+    left.into_iter().cloned().collect()
 }
 
-/// The index of an item in a list, by merge key or, without one, by value.
-fn position(list: &[Value], item: &Value, key: &str) -> Option<usize> {
-    if key.is_empty() {
-        return list.iter().position(|other| other == item);
+/// The value of an item's merge key or, without one, the item.
+fn identity<'a>(item: &'a Value, key: &str) -> Option<&'a Value> {
+    if key.is_empty() { Some(item) } else { item.get(key) }
+}
+
+/// The index of the first item with each identity in a list.
+struct Places<'a> {
+    key: &'a str,
+    first: HashMap<&'a Value, usize>,
+}
+
+impl<'a> Places<'a> {
+    fn of(list: impl IntoIterator<Item = &'a Value>, key: &'a str) -> Self {
+        let mut first = HashMap::new();
+        for (place, item) in list.into_iter().enumerate() {
+            if let Some(id) = identity(item, key) {
+                first.entry(id).or_insert(place);
+            }
+        }
+        Self { key, first }
     }
-    let id = item.get(key)?;
-    list.iter().position(|other| other.get(key) == Some(id))
+
+    fn get(&self, item: &Value) -> Option<usize> {
+        self.first.get(identity(item, self.key)?).copied()
+    }
 }
 
 /// Sorts the list in the patch's order. Items that the patch does not name keep their server order.
 fn ordered(list: Vec<Value>, patch: &[Value], server: &[Value], key: &str) -> Vec<Value> {
     let mut merged = Vec::with_capacity(list.len());
-    let (named, others) = list.into_iter().partition(|item| position(patch, item, key).is_some());
-    let mut named = sorted(named, patch, key).into_iter().peekable();
-    let mut others = sorted(others, server, key).into_iter().peekable();
+    let patch = Places::of(patch, key);
+    let server = Places::of(server, key);
+    let (named, others) = list.into_iter().partition(|item| patch.get(item).is_some());
+    let mut named = sorted(named, &patch).into_iter().peekable();
+    let mut others = sorted(others, &server).into_iter().peekable();
     while let (Some(n), Some(o)) = (named.peek(), others.peek()) {
-        let (at_named, at_other) = (position(server, n, key), position(server, o, key));
+        let (at_named, at_other) = (server.get(n), server.get(o));
         let other_first = at_named.is_some() && at_other.is_some() && at_other < at_named;
         merged.extend(if other_first { others.next() } else { named.next() });
     }
@@ -312,21 +345,21 @@ fn ordered(list: Vec<Value>, patch: &[Value], server: &[Value], key: &str) -> Ve
     merged
 }
 
-/// Sorts items by their position in `order`. If some items are missing from `order`, uses an insertion sort
-/// that puts each such item before all items sorted so far.
-fn sorted(list: Vec<Value>, order: &[Value], key: &str) -> Vec<Value> {
-    let place = |item: Value| (position(order, &item, key), item);
-    let mut list: Vec<_> = list.into_iter().map(place).collect();
-    if list.iter().all(|(place, _)| place.is_some()) {
-        list.sort_by_key(|(place, _)| *place);
-    } else {
-        for i in 1..list.len() {
-            let (place, _) = list[i];
-            let behind = list[..i].iter().rposition(|(p, _)| place.is_some() && p.is_some() && *p <= place);
-            list[behind.map_or(0, |at| at + 1)..=i].rotate_right(1);
-        }
+/// Sorts items by their position in `order`. An item that is missing from it comes before all items that preceded it.
+fn sorted(list: Vec<Value>, order: &Places<'_>) -> Vec<Value> {
+    let mut lowest = usize::MAX;
+    let mut ranked = Vec::with_capacity(list.len());
+    for (index, item) in list.into_iter().enumerate() {
+        let place = order.get(&item);
+        lowest = lowest.min(place.unwrap_or(lowest));
+        let rank = match place {
+            Some(place) => (place, true, index),
+            None => (lowest, false, usize::MAX - index),
+        };
+        ranked.push((rank, item));
     }
-    list.into_iter().map(|(_, item)| item).collect()
+    ranked.sort_unstable_by_key(|(rank, _)| *rank);
+    ranked.into_iter().map(|(_, item)| item).collect()
 }
 
 fn without_directive(patch: &Json) -> Json {

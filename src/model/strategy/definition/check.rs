@@ -191,11 +191,12 @@ fn versions(new: &Object, spec: &Path, errors: &mut Errors) {
         ("selectableFields", "selectableFields", version::selectable),
     ];
     let is_shared = |field: &str| versions.iter().all(|version| version[field] == versions[0][field]);
+    let shares_schema = is_shared("schema");
     for (field, common, check) in parts {
         let same = is_shared(field);
         for (i, version) in versions.iter().enumerate().take(if same { 1 } else { usize::MAX }) {
             let at = if same { spec.child(common) } else { path.index(i).child(field) };
-            let has_schema = same == is_shared("schema") && open_api(version).is_some();
+            let has_schema = same == shares_schema && open_api(version).is_some();
             if field == "selectableFields" && !has_schema && version[field].is_array() {
                 errors.push(version::without_schema(same, &at));
                 continue;

@@ -203,8 +203,9 @@ const RESOURCES: &[Check] = &[
 
 fn review_versions(webhook: &Map<String, Value>, path: &Path, errors: &mut Vec<FieldError>) {
     let (versions, path) = (texts(webhook, "admissionReviewVersions"), path.child("admissionReviewVersions"));
+    let mut seen = HashSet::new();
     for (i, version) in versions.iter().enumerate() {
-        if versions[..i].contains(version) {
+        if !seen.insert(*version) {
             errors.push(FieldError::invalid(&path.index(i), *version, "duplicate version"));
         } else {
             let mistakes = name::dns1035_label(version).into_iter();

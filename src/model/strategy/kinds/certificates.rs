@@ -18,6 +18,7 @@ use api::{
 use base64::{Engine, prelude::BASE64_STANDARD};
 use rustls::pki_types::{CertificateSigningRequestDer, pem::PemObject};
 use serde_json::{Map, Value};
+use std::collections::HashMap;
 use x509_parser::{
     error::X509Error,
     prelude::{FromDer, X509CertificationRequest},
@@ -119,10 +120,16 @@ fn copy_subresource(subresource: &str, from: &Object, to: &mut Object) -> bool {
 /// Fills in the missing times of the conditions. A condition whose status stays keeps its transition time.
 pub fn set_condition_times(new: &mut Object, old: &Object) {
     let now = Value::from(time::now_text());
+    // In reverse, so that the first of two equal conditions counts.
+    let timed = old.list_at(CONDITIONS).iter().rev().filter(|was| was["lastTransitionTime"].is_string());
+    let before: HashMap<(&str, &str), &Value> = timed
+        .filter_map(|was| {
+            Some(((was["type"].as_str()?, was["status"].as_str()?), &was["lastTransitionTime"]))
+        })
+        .collect();
     visit(new, "status.conditions[]", &mut |condition| {
-        let same = |was: &&Value| ["type", "status"].iter().all(|field| was[field] == text(condition, field));
-        let before = old.list_at(CONDITIONS).iter().filter(same).map(|was| &was["lastTransitionTime"]);
-        let since = before.chain([&now]).find(|time| time.is_string()).cloned().unwrap_or_default();
+        let key = (text(condition, "type"), text(condition, "status"));
+        let since = before.get(&key).copied().unwrap_or(&now).clone();
         for (field, time) in [("lastUpdateTime", now.clone()), ("lastTransitionTime", since)] {
             if text(condition, field).is_empty() {
                 condition.insert(field.into(), time);
@@ -241,5 +248,24 @@ fn keeps_final_conditions(new: &Object, old: &Object, errors: &mut Vec<FieldErro
     if !certificate.is_empty() && new.str_at("status.certificate") != certificate {
         let why = "updates may not modify existing certificate content";
         errors.push(FieldError::forbidden(&status.child("certificate"), why));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_condition_keeps_its_first_transition_time_while_its_status_stays() {
+        let request =
+            |conditions: Value| Object::try_from(json!({"status": {"conditions": conditions}})).unwrap();
+        let at = |time: Value| json!({"type": "A", "status": "True", "lastTransitionTime": time});
+        let old = request(json!([at(Value::Null), at(json!("first")), at(json!("second"))]));
+        let mut new = request(json!([{"type": "A", "status": "True"}, {"type": "A", "status": "False"}]));
+        set_condition_times(&mut new, &old);
+        let conditions = new.list_at(CONDITIONS);
+        assert_eq!(conditions[0]["lastTransitionTime"], "first");
+        assert_eq!(conditions[1]["lastTransitionTime"], conditions[1]["lastUpdateTime"]);
     }
 }

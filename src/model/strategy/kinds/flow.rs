@@ -173,7 +173,10 @@ fn namespaces(rule: &Json, path: &Path, errors: &mut Vec<FieldError>) {
         let why = "resource rules that are not cluster scoped must supply at least one namespace";
         errors.push(FieldError::required(&path, why));
     }
-    for (i, namespace) in given.iter().enumerate().filter(|_| !given.contains(&"*")) {
+    if given.contains(&"*") {
+        return;
+    }
+    for (i, namespace) in given.iter().enumerate() {
         let mistakes = name::dns1123_label(namespace).into_iter();
         let why = "each member of this list must be '*' or a DNS-1123 label; ";
         errors.extend(mistakes.map(|m| FieldError::invalid(&path.index(i), *namespace, why.to_owned() + &m)));

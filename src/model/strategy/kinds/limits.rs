@@ -75,11 +75,12 @@ fn scope_errors(spec: &Json, scopes: &[&str]) -> Vec<&'static str> {
     let applies = |scope: &str, resource: &str| match scope {
         "BestEffort" => resource == "pods",
         "VolumeAttributesClass" => matches!(resource, "persistentvolumeclaims" | "requests.storage"),
-        _ => !is_scope(scope) || resource == "pods" || amounts::COMPUTE.contains(&resource),
+        _ => resource == "pods" || amounts::COMPUTE.contains(&resource),
     };
     let mut standard =
         map(spec, "hard").into_iter().flat_map(Json::keys).filter(|name| amounts::is_standard_in_quota(name));
-    let unfit = standard.any(|name| scopes.iter().any(|scope| !applies(scope, name)));
+    let known: HashSet<&str> = scopes.iter().copied().filter(|scope| is_scope(scope)).collect();
+    let unfit = standard.any(|name| known.iter().any(|scope| !applies(scope, name)));
     let opposites = [["BestEffort", "NotBestEffort"], ["Terminating", "NotTerminating"]];
     let conflict = opposites.iter().any(|pair| pair.iter().all(|scope| scopes.contains(scope)));
     let all = [(unfit, "unsupported scope applied to resource"), (conflict, "conflicting scopes")];

@@ -199,9 +199,8 @@ fn audiences(spec: &Json, path: &Path, errors: &mut Vec<FieldError>) {
         let why = "serviceAccountTokenInSecrets is set but no tokenRequests are specified";
         errors.push(FieldError::invalid(&path.child("serviceAccountTokenInSecrets"), value.clone(), why));
     }
-    for (i, audience) in
-        audiences.iter().enumerate().filter(|(i, audience)| audiences[..*i].contains(audience))
-    {
+    let mut seen = HashSet::new();
+    for (i, audience) in audiences.iter().enumerate().filter(|(_, audience)| !seen.insert(**audience)) {
         let path = path.child("tokenRequests").index(i).child("audience");
         errors.push(FieldError::duplicate(&path, *audience));
     }
@@ -226,11 +225,12 @@ fn node_id(value: &str) -> Vec<String> {
 
 fn topology_keys(driver: &Json, path: &Path, errors: &mut Vec<FieldError>) {
     let keys = texts(driver, "topologyKeys");
-    for (i, key) in keys.iter().enumerate() {
+    let mut seen = HashSet::new();
+    for key in &keys {
         if key.is_empty() {
             errors.push(FieldError::required(path, ""));
         }
-        if keys[..i].contains(key) {
+        if !seen.insert(*key) {
             errors.push(FieldError::duplicate(path, *key));
         }
         let mistakes = name::qualified_name(key).into_iter();

@@ -1,11 +1,11 @@
 //! Kubernetes' CEL functions for lists, including the functions that treat lists as sets.
 
-use std::cmp::Ordering;
+use std::{cmp::Ordering, collections::HashSet};
 
 use cel::{
     Env, ExecutionError,
     common::{
-        types::{CelBool, CelInt, CelList, CelOptional, DYN_TYPE, LIST_TYPE},
+        types::{CelBool, CelInt, CelList, CelOptional, CelString, DYN_TYPE, LIST_TYPE},
         value::{CowVal, Val},
     },
 };
@@ -108,12 +108,27 @@ fn last_index_of<'b, 'v>(arguments: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v
     index_value(items(&arguments).iter().rposition(|item| item.equals(arguments[1].as_ref())))
 }
 
-fn has(list: &CelList<'_>, value: &dyn Val) -> bool {
-    list.inner().iter().any(|item| item.equals(value))
+fn string(value: &dyn Val) -> Option<&str> {
+    let text = value.downcast_ref::<CelString>()?;
+    Some(text.inner())
+}
+
+fn strings<'a>(list: &'a CelList<'_>) -> HashSet<&'a str> {
+    list.inner().iter().filter_map(|item| string(item.as_ref())).collect()
+}
+
+/// Whether a list has a value. `known` has the list's strings. Other values are compared one by one, because
+/// they can be equal across types.
+fn has(list: &CelList<'_>, known: &HashSet<&str>, value: &dyn Val) -> bool {
+    match string(value) {
+        Some(text) => known.contains(text),
+        None => list.inner().iter().any(|item| item.equals(value)),
+    }
 }
 
 fn contains(list: &CelList<'_>, other: &CelList<'_>) -> CelBool {
-    other.inner().iter().all(|item| has(list, item.as_ref())).into()
+    let known = strings(list);
+    other.inner().iter().all(|item| has(list, &known, item.as_ref())).into()
 }
 
 fn equivalent(list: &CelList<'_>, other: &CelList<'_>) -> CelBool {
@@ -121,5 +136,6 @@ fn equivalent(list: &CelList<'_>, other: &CelList<'_>) -> CelBool {
 }
 
 fn intersects(list: &CelList<'_>, other: &CelList<'_>) -> CelBool {
-    other.inner().iter().any(|item| has(list, item.as_ref())).into()
+    let known = strings(list);
+    other.inner().iter().any(|item| has(list, &known, item.as_ref())).into()
 }

@@ -1,6 +1,8 @@
 //! Type checks of an applied configuration: undeclared fields, values of other types, duplicate items of a
 //! list.
 
+use std::collections::HashSet;
+
 use meta::object;
 use serde_json::Value;
 
@@ -49,7 +51,7 @@ fn check(view: View<'_>, value: &Value, at: &str, errors: &mut Vec<String>) {
 }
 
 fn check_items(view: View<'_>, items: &[Value], at: &str, errors: &mut Vec<String>) {
-    let mut seen = Vec::with_capacity(items.len());
+    let mut seen = HashSet::new();
     for (i, item) in items.iter().enumerate() {
         if view.is_atomic() {
             check(view.item(), item, &format!("{at}[{i}]"), errors);
@@ -57,10 +59,9 @@ fn check_items(view: View<'_>, items: &[Value], at: &str, errors: &mut Vec<Strin
         }
         let key = key(view, item);
         check(view.item(), item, &format!("{at}{}", path_element(&key)), errors);
-        if seen.contains(&key) {
+        if let Some(key) = seen.replace(key) {
             errors.push(format!("{at}: duplicate entries for key {}", path_element(&key)));
         }
-        seen.push(key);
     }
 }
 

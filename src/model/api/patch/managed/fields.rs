@@ -88,20 +88,30 @@ pub(super) fn add(fields: &mut Fields, other: &Fields) {
 
 /// Difference: removes the members of another set.
 pub(super) fn subtract(fields: &mut Fields, other: &Fields) {
-    if fields.is_empty() {
+    // Walks the smaller set, because one large change is subtracted from the sets of all managers.
+    if fields.len() < other.len() {
+        fields.retain(|key, ours| {
+            key == SELF || below(other, key).is_none_or(|theirs| subtract_element(ours, theirs))
+        });
         return;
     }
     for (key, theirs) in elements(other) {
-        let Some(ours) = fields.get_mut(key).and_then(Value::as_object_mut) else { continue };
-        let own = is_member(ours) && !is_member(theirs);
-        ours.remove(SELF);
-        subtract(ours, theirs);
-        match (own, ours.is_empty()) {
-            (true, false) => drop(ours.insert(SELF.into(), Fields::new().into())),
-            (false, true) => drop(fields.remove(key)),
-            _ => {}
+        if fields.get_mut(key).is_some_and(|ours| !subtract_element(ours, theirs)) {
+            fields.remove(key);
         }
     }
+}
+
+/// Subtracts within one path element. Returns whether the element stays.
+fn subtract_element(ours: &mut Value, theirs: &Fields) -> bool {
+    let Some(ours) = ours.as_object_mut() else { return true };
+    let own = is_member(ours) && !is_member(theirs);
+    ours.remove(SELF);
+    subtract(ours, theirs);
+    if own && !ours.is_empty() {
+        ours.insert(SELF.into(), Fields::new().into());
+    }
+    own || !ours.is_empty()
 }
 
 /// Intersection of two sets.
@@ -202,6 +212,14 @@ mod tests {
         check(full.clone(), part.clone(), full.clone(), leaf.clone(), part.clone());
         check(full.clone(), full.clone(), full.clone(), json!({}), full);
         check(leaf, json!({"f:c": {}}), json!({"f:a": {}, "f:c": {}}), json!({"f:a": {}}), json!({}));
+    }
+
+    #[test]
+    fn a_larger_set_is_subtracted() {
+        let mut fields = set(json!({"f:a": {".": {}, "f:x": {}, "f:y": {}}, "f:b": {}, "f:c": {}}));
+        let inner = json!({"f:v": {}, "f:w": {}, "f:x": {}});
+        subtract(&mut fields, &set(json!({"f:a": inner, "f:b": {}, "f:d": {}, "f:e": {}})));
+        assert_eq!(Value::Object(fields), json!({"f:a": {".": {}, "f:y": {}}, "f:c": {}}));
     }
 
     #[test]

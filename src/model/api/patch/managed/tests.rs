@@ -132,3 +132,25 @@ fn a_configuration_is_merged_without_managers() {
     let why = "may not mutate atomic arrays, maps or structs: .spec.containers[0].args";
     check(args, Err(why));
 }
+
+#[test]
+fn a_repeated_key_is_found_in_a_long_list() {
+    let schema = Schema::builtin("", "v1", "Pod").unwrap();
+    let env: Vec<Value> = (0..=20_000).map(|i| json!({"name": format!("v{}", i % 20_000)})).collect();
+    let config = json!({"spec": {"containers": [{"name": "web", "env": env}]}});
+    let mut pod = Object::try_from(json!({"metadata": {}})).unwrap();
+    let why = merge(Some(&schema), &mut pod, config.as_object().unwrap()).unwrap_err();
+    assert_eq!(why, r#".spec.containers[name="web"].env: duplicate entries for key [name="v0"]"#);
+}
+
+#[test]
+fn managers_are_compared_without_their_order_and_times() {
+    let entry = |manager: &str, time: &str| json!({"manager": manager, "time": time, "fieldsV1": {}});
+    let object = |entries: Value| Object::try_from(json!({"metadata": {"managedFields": entries}})).unwrap();
+    let one = object(json!([entry("a", "1"), entry("b", "2")]));
+    let check = |entries: Value| has_same_managers(&one, &object(entries));
+    assert!(check(json!([entry("b", "2"), entry("a", "3")])));
+    assert!(!check(json!([entry("b", "2"), entry("c", "1")])));
+    assert!(!check(json!([entry("b", "2"), {"manager": "a", "fieldsV1": {"f:x": {}}}])));
+    assert!(!check(json!([entry("b", "2")])));
+}

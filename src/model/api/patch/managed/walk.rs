@@ -1,6 +1,9 @@
 //! Typed operations on objects: compare, collect applied fields, merge, prune.
 
-use std::{borrow::Cow, collections::BTreeMap};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, HashMap},
+};
 
 use serde_json::{Map, Value};
 
@@ -195,13 +198,11 @@ fn merge(view: View<'_>, live: &mut Value, applied: &Value) {
 /// Merges list items. Applied items keep their order in the configuration; other items keep their places
 /// between them.
 fn merge_items(view: View<'_>, live: &mut Vec<Value>, applied: &[Value]) {
-    let wanted: Vec<String> = applied.iter().map(|item| key(view, item)).collect();
+    // In reverse, so that the first of two items with one key counts.
+    let wanted: HashMap<String, usize> =
+        applied.iter().map(|item| key(view, item)).zip(0..applied.len()).rev().collect();
     let old = std::mem::take(live);
-    let places: Vec<Option<usize>> = old
-        .iter()
-        .map(|item| key(view, item))
-        .map(|key| wanted.iter().position(|other| *other == key))
-        .collect();
+    let places: Vec<Option<usize>> = old.iter().map(|item| wanted.get(&key(view, item)).copied()).collect();
     let mut partners: Vec<Vec<&Value>> = vec![Vec::new(); applied.len()];
     places
         .iter()
@@ -217,11 +218,11 @@ fn merge_items(view: View<'_>, live: &mut Vec<Value>, applied: &[Value]) {
         _ => applied[at].clone(),
     };
     let mut next = 0;
+    let mut shared = (0..applied.len()).filter(|at| !partners[*at].is_empty()).peekable();
     for (place, item) in places.iter().zip(&old) {
-        let shared = (next..applied.len()).find(|at| !partners[*at].is_empty());
         match place {
             None => live.push(item.clone()),
-            Some(at) if shared == Some(*at) => {
+            Some(at) if shared.next_if_eq(at).is_some() => {
                 live.extend((next..=*at).map(merged));
                 next = at + 1;
             }

@@ -226,3 +226,23 @@ fn custom_resources_have_no_strategic_merge() {
         Err("400: unknown patch type found: x".into())
     );
 }
+
+#[test]
+fn a_key_may_repeat_a_hundred_times() {
+    let repeated =
+        |count| apply("Pod", &pod(json!([{"name": "a"}])), &pod(vec![json!({"name": "a"}); count].into()));
+    assert_eq!(repeated(101), Ok(pod(json!([{"name": "a"}]))));
+    assert!(repeated(102).unwrap_err().starts_with("413"));
+}
+
+/// In quadratic time, this would take many minutes.
+#[test]
+fn long_lists_are_merged_and_ordered() {
+    let names = Vec::from_iter((0..100_000).map(|number| json!(number.to_string())));
+    let finalizers = |list: &[Value]| json!({"metadata": {"finalizers": list}});
+    let mut patch = finalizers(&names);
+    assert!(apply("Pod", &finalizers(&names[..1]), &patch) == Ok(finalizers(&names)));
+    patch["metadata"]["$setElementOrder/finalizers"] = json!([]);
+    let merged = apply("Pod", &finalizers(&names[..1]), &patch).unwrap();
+    assert_eq!(merged["metadata"]["finalizers"].as_array().unwrap().len(), names.len());
+}

@@ -54,6 +54,7 @@ fn check_node(node: &Node, value: &Value, old: Option<&Value>, at: &LazyPath<'_>
             let n = n.as_f64().unwrap_or_default();
             rules.into_iter().for_each(|rules| number(rules, n, value, at, errors));
         }
+        Value::Array(_) if old == Some(value) => {}
         Value::Array(items) => list(node, items, old.and_then(Value::as_array), at, errors),
         Value::Object(map) => fields(node, map, old.and_then(Value::as_object), at, errors),
         _ => {}
@@ -165,10 +166,7 @@ fn list(node: &Node, items: &[Value], old: Option<&Vec<Value>>, at: &LazyPath<'_
         }
     }
     if let Some(of) = &node.items {
-        for (i, item) in items.iter().enumerate() {
-            // Only the items of a map list can be correlated with old ones, by their keys.
-            let same = |other: &&Value| node.list == List::Map && key(node, other) == key(node, item);
-            let old = old.and_then(|old| old.iter().find(same));
+        for (i, (item, old)) in with_old(node, items, old).enumerate() {
             value(of, item, old, &LazyPath::Index(at, i), errors);
         }
     }
@@ -176,6 +174,18 @@ fn list(node: &Node, items: &[Value], old: Option<&Vec<Value>>, at: &LazyPath<'_
     if !twice.is_empty() && old.is_none_or(|old| duplicates(node, old, at).is_empty()) {
         errors.extend(twice);
     }
+}
+
+/// Each item with its former value. Only the items of a map list can be correlated with old ones, by their keys.
+pub(super) fn with_old<'a>(
+    node: &'a Node,
+    items: &'a [Value],
+    old: Option<&'a Vec<Value>>,
+) -> impl Iterator<Item = (&'a Value, Option<&'a Value>)> {
+    // In reverse, so that the first of two items with one key counts.
+    let index = |old: &'a Vec<Value>| old.iter().rev().map(|item| (key(node, item), item)).collect();
+    let old: Option<HashMap<Value, &Value>> = old.filter(|_| node.list == List::Map).map(index);
+    items.iter().map(move |item| (item, old.as_ref().and_then(|old| old.get(&key(node, item)).copied())))
 }
 
 /// The identity of an item in a set or map list.

@@ -1,7 +1,11 @@
 //! Maps schemas to CEL types, and objects to CEL values of those types. Rules cannot see unknown fields, even
 //! preserved ones.
 
-use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use cel::common::types::{CelBytes, CelDouble, CelDuration, CelMapKey, CelTimestamp};
 use chrono::{DateTime, NaiveDate, NaiveTime, TimeDelta};
@@ -85,9 +89,10 @@ impl Node {
     fn object(&self, name: &str, resource: bool) -> (Object, u64) {
         let mut fields: BTreeMap<String, Field> = BTreeMap::new();
         let mut shortest = 2;
+        let required: BTreeSet<&str> = self.required.iter().map(|field| &**field).collect();
         for (field, node) in &self.properties {
             let Some(seen) = node.cel_field(&format!("{name}.{field}"), false) else { continue };
-            if self.required.contains(field) && node.default.is_none() {
+            if required.contains(&**field) && node.default.is_none() {
                 shortest += field.len() as u64 + seen.shortest + 4;
             }
             if let Some(identifier) = escaped(field) {

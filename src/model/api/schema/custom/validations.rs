@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::{
     check,
     costs::Costs,
-    node::{Additional, List, Node, Validation},
+    node::{Additional, Node, Validation},
 };
 use crate::{
     cel::{
@@ -287,10 +287,9 @@ impl Evaluation<'_> {
         match new {
             Value::Array(items) => {
                 let Some(of) = node.items.as_deref() else { return Ok(()) };
-                let before = old.and_then(Value::as_array).filter(|_| node.list == List::Map);
-                for (i, item) in items.iter().enumerate() {
-                    let key = check::key(node, item);
-                    let old = before.and_then(|old| old.iter().find(|other| check::key(node, other) == key));
+                for (i, (item, old)) in
+                    check::with_old(node, items, old.and_then(Value::as_array)).enumerate()
+                {
                     self.value(of, item, old, same, &LazyPath::Index(at, i))?;
                 }
             }

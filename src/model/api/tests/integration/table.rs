@@ -91,11 +91,15 @@ fn types_have_the_fields_of_a_real_server() {
     assert!(same_texts > 450, "{same_texts}");
 }
 
+fn builtin_document() -> serde_json::Value {
+    serde_json::from_slice(&openapi::v2_json(&api::Catalog::builtin(), &[])).unwrap_or_default()
+}
+
 #[test]
 fn unchanged_definitions_are_those_of_a_real_server() {
     let is_unchanged = |line: &Vec<&str>| columns(line[1]).1 == line[4..].concat();
     let theirs: BTreeMap<&str, &str> = lines("type").filter(is_unchanged).map(|l| (l[1], l[2])).collect();
-    let document = openapi::v2(&api::Catalog::builtin());
+    let document = builtin_document();
     let mut compared = 0;
     for (name, definition) in digest::definitions(&document) {
         let name = digest::short(name);
@@ -108,7 +112,7 @@ fn unchanged_definitions_are_those_of_a_real_server() {
 
 #[test]
 fn paths_are_those_of_a_real_server_and_of_later_versions() {
-    let ours = digest::operations(&openapi::v2(&api::Catalog::builtin()));
+    let ours = digest::operations(&builtin_document());
     let theirs: BTreeSet<String> = lines("operation").map(|l| l.join("\t")).collect();
     let kind = |line: &str| line.rsplit('\t').next().map(str::to_owned);
     let known: BTreeSet<_> = theirs.iter().map(|line| kind(line)).collect();

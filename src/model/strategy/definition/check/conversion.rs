@@ -11,6 +11,7 @@ use api::{
     },
 };
 use serde_json::{Value, json};
+use std::collections::HashSet;
 
 /// The supported versions of ConversionReview.
 const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
@@ -67,12 +68,13 @@ fn review_versions(versions: &[Value], path: &Path, errors: &mut Errors) {
         errors.push(FieldError::required(path, ""));
         return;
     }
+    let mut seen = HashSet::new();
     for (i, version) in versions.iter().enumerate() {
         let text = version.as_str().unwrap_or_default();
-        let why = if versions[..i].contains(version) {
-            vec!["duplicate version".to_owned()]
-        } else {
+        let why = if seen.insert(version) {
             name::dns1035_label(text)
+        } else {
+            vec!["duplicate version".to_owned()]
         };
         errors.extend(why.into_iter().map(|why| FieldError::invalid(&path.index(i), text, why)));
     }
