@@ -9,7 +9,6 @@ mod chain;
 mod config;
 mod node;
 mod rbac;
-pub(crate) mod refs;
 mod rules;
 pub(crate) mod verdict;
 mod webhook;
@@ -142,7 +141,7 @@ impl Authorizer {
     fn run_builtin(&self, one: Builtin, server: &Server, user: &UserInfo, attrs: &Attributes<'_>) -> Verdict {
         match one {
             Builtin::Node => node::authorize(&node::Cached(server), user, attrs),
-            Builtin::Rbac => self.rbac.index(server).authorize(user, attrs),
+            Builtin::Rbac => self.rbac.read(server, |index| index.authorize(user, attrs)),
             Builtin::AlwaysAllow => Verdict::allow(""),
             Builtin::AlwaysDeny => Verdict::no_opinion("Everything is forbidden."),
         }
@@ -163,7 +162,7 @@ impl Authorizer {
     /// error for each missing role.
     pub(crate) fn rules_of(&self, user: &UserInfo, namespace: &str) -> (Vec<Arc<Vec<Rule>>>, Vec<String>) {
         match self.server.upgrade() {
-            Some(server) => self.rbac.index(&server).rules_of(user, namespace),
+            Some(server) => self.rbac.read(&server, |index| index.rules_of(user, namespace)),
             None => (Vec::new(), Vec::new()),
         }
     }

@@ -121,7 +121,7 @@ pub(crate) async fn objects(
     let Some(hook) = server.extension::<Conversions>().hook(r) else { return Ok(objects) };
     let others = objects.iter().enumerate().filter(|(_, object)| !is_in_version(object, r, version));
     let others: Vec<(usize, Bytes)> = others.map(|(place, object)| (place, object.to_bytes())).collect();
-    for batch in batches(&others, MAX_BATCH_BYTES) {
+    for batch in batches(&others, MAX_BATCH_BYTES, |(_, text)| text.len()) {
         let sent: Vec<&Object> = batch.iter().map(|(place, _)| &objects[*place]).collect();
         let texts: Vec<Bytes> = batch.iter().map(|(_, text)| text.clone()).collect();
         let converted = call(server, &hook, &format!("{}/{version}", r.group), &sent, &texts).await;
@@ -138,12 +138,12 @@ pub(crate) async fn objects(
     Ok(objects)
 }
 
-/// Splits encoded objects into batches of at most `most` bytes. A larger object is a batch of its own.
-fn batches(mut rest: &[(usize, Bytes)], most: usize) -> impl Iterator<Item = &[(usize, Bytes)]> {
+/// Splits objects into batches of at most `most` bytes. A larger object is a batch of its own.
+fn batches<T>(mut rest: &[T], most: usize, bytes: fn(&T) -> usize) -> impl Iterator<Item = &[T]> {
     std::iter::from_fn(move || {
         let mut size = 0;
-        let fits = |(_, text): &&(usize, Bytes)| {
-            size += text.len();
+        let fits = |object: &&T| {
+            size += bytes(object);
             size <= most
         };
         let count = rest.iter().take_while(fits).count().max(1);
@@ -259,9 +259,11 @@ fn claim(
 }
 
 async fn convert(server: Arc<Server>, r: Arc<Resource>, entries: Vec<Arc<Entry>>) -> api::Result<()> {
-    let states = entries.iter().map(|entry| entry.parse()).collect();
-    let converted = objects(&server, &r, &r.version, states).await?;
-    entries.iter().zip(converted).for_each(|(entry, object)| entry.cache_conversion(&r, object));
+    for batch in Vec::from_iter(batches(&entries, MAX_BATCH_BYTES, |entry| entry.len())) {
+        let states = batch.iter().map(|entry| entry.parse()).collect();
+        let converted = objects(&server, &r, &r.version, states).await?;
+        batch.iter().zip(converted).for_each(|(entry, object)| entry.cache_conversion(&r, object));
+    }
     Ok(())
 }
 
@@ -272,8 +274,11 @@ mod tests {
     #[test]
     fn long_lists_are_sent_in_parts() {
         let check = |sizes: &[usize], expect: &[usize]| {
-            let texts: Vec<_> = sizes.iter().map(|size| (0, Bytes::from(vec![0; *size]))).collect();
-            assert_eq!(batches(&texts, 10).map(<[_]>::len).collect::<Vec<_>>(), expect, "{sizes:?}");
+            assert_eq!(
+                batches(sizes, 10, |size| *size).map(<[_]>::len).collect::<Vec<_>>(),
+                expect,
+                "{sizes:?}"
+            );
         };
         check(&[], &[]);
         check(&[4, 6], &[2]);

@@ -7,6 +7,7 @@
 //! - A CRD never loses an accepted name to another CRD.
 //! - Deleting a CRD deletes its objects, and never those of a later CRD with the same name.
 
+mod known;
 mod names;
 mod resource;
 
@@ -14,14 +15,14 @@ use crate::{
     admission::{parents::LiveDefinitions, scope::Scope},
     aggregator,
     background::masters,
-    blocking,
+    blocking, budget,
     conversion::Conversions,
     registry,
     server::{Preconditions, Server},
     store::{self, Compare, Extra, Op},
     system::openapi::Documents,
     verbs::{Change, Plan, own::OwnWrites},
-    watchcache::{Entry, Shard},
+    watchcache::{Cursor, Entry, Shard},
 };
 use api::{
     Object,
@@ -29,18 +30,13 @@ use api::{
     meta::status::{Reason, Status},
 };
 use futures::{TryStreamExt, stream};
-use names::{Names, Taken};
+use known::{CrdState, Known};
+use names::Names;
 use platform::tasks::contain;
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio_util::sync::CancellationToken;
 
 const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
-/// Maximum number of concurrent deletions of a terminating CRD's objects.
-const MAX_CONCURRENCY: usize = 16;
 /// Pause before a failed step is tried again.
 const RETRY_DELAY: Duration = Duration::from_millis(300);
 /// Maximum random backoff after a write conflict with another server.
@@ -48,16 +44,14 @@ const MAX_CONFLICT_BACKOFF: Duration = Duration::from_millis(10);
 
 /// Watches and reconciles CRDs until `stop`.
 pub(crate) async fn run(server: Arc<Server>, stop: CancellationToken) {
-    let definitions = server.resource("apiextensions.k8s.io", "customresourcedefinitions");
-    let Some(shard) = server.cache().shard(&definitions) else { return };
     let mut applied = server.cache().follow();
     if !matches!(stop.run_until_cancelled(applied.wait_for(|at| *at > 0)).await, Some(Ok(_))) {
         return;
     }
-    let mut follower = Controller { server, definitions, shard, known: BTreeMap::new() };
+    let Some(mut follower) = Controller::new(server) else { return };
     loop {
-        let (entries, version, mut cursor) = follower.shard.snapshot("", None);
-        blocking::run(true, || follower.read(&entries, version));
+        let mut changes = follower.shard.follow();
+        let version = blocking::run(true, || follower.read());
         follower.install().await;
         // At least 1, because 0 means that the CRDs have not been read yet.
         let served = version.max(1);
@@ -65,7 +59,7 @@ pub(crate) async fn run(server: Arc<Server>, stop: CancellationToken) {
         let Requeue { pause, served } = follower.reconcile().await;
         let wait = async {
             tokio::select! {
-                () = cursor.wait() => {}
+                () = changes.wait() => {}
                 () = tokio::time::sleep(pause.unwrap_or_default()), if pause.is_some() => {}
                 () = masters::wait_until_all_serve(&follower.server, served.unwrap_or_default()), if served.is_some() => {}
             }
@@ -91,154 +85,95 @@ impl Requeue {
     }
 }
 
-/// The state of one CRD. The schema is kept only in `resources`, at a tenth of the memory of the parsed
-/// object.
-#[derive(Clone, Debug)]
-struct CrdState {
-    name: String,
-    uid: String,
-    revision: u64,
-    generation: i64,
-    group: String,
-    wanted: Names,
-    held: Names,
-    /// The message of a name conflict. `None` if there is none, or if the names have not been decided yet.
-    conflict: Option<String>,
-    accepted: bool,
-    established: bool,
-    /// Whether the CRD is being deleted.
-    is_terminating: bool,
-    has_finalizer: bool,
-    resources: Vec<Arc<Resource>>,
-}
-
-impl CrdState {
-    /// Reads a CRD. Reuses the resources of `before` if nothing that affects them has changed.
-    fn read(definition: &Object, revision: u64, before: Option<&CrdState>) -> Self {
-        let conditions = definition.list_at("status.conditions").iter();
-        let refusal = conditions.filter(|c| c["type"] == "NamesAccepted" && c["status"] == "False");
-        let mut known = CrdState {
-            name: definition.name().to_owned(),
-            uid: definition.uid().to_owned(),
-            revision,
-            generation: definition.generation(),
-            group: definition.str_at("spec.group").to_owned(),
-            wanted: Names::wanted(definition),
-            held: Names::read(definition, "status.acceptedNames"),
-            conflict: refusal.filter_map(|c| c["message"].as_str()).map(str::to_owned).next(),
-            accepted: api::meta::condition::holds(definition, "NamesAccepted"),
-            established: api::meta::condition::holds(definition, "Established"),
-            is_terminating: definition.deletion_timestamp().is_some(),
-            has_finalizer: definition.finalizers().any(|f| f == CLEANUP),
-            resources: Vec::new(),
-        };
-        let same = |b: &&CrdState| {
-            b.generation == known.generation
-                && b.held == known.held
-                && b.is_terminating == known.is_terminating
-                && b.is_served()
-        };
-        if known.is_served() {
-            known.resources = match before.filter(same) {
-                Some(before) => before.resources.clone(),
-                None => resource::resources(definition, &known.held),
-            };
-        }
-        known
-    }
-
-    fn is_served(&self) -> bool {
-        self.accepted || self.established
-    }
-
-    /// Whether the CRD's accepted names, conflict or finalizer need an update.
-    fn needs_names(&self, taken: &Taken) -> bool {
-        let (names, conflict) = names::decide(&self.wanted, &self.held, taken);
-        let decided = self.accepted || self.conflict.is_some();
-        !self.has_finalizer || !decided || names != self.held || conflict.map(|c| c.message) != self.conflict
-    }
-}
-
 struct Controller {
     server: Arc<Server>,
     definitions: Arc<Resource>,
     shard: Arc<Shard>,
-    /// By the CRD's UID.
-    known: BTreeMap<String, CrdState>,
+    /// `None` until all CRDs have been read.
+    cursor: Option<Cursor>,
+    known: Known,
 }
 
 impl Controller {
-    /// Updates the known CRDs from `entries`, the cache's contents at revision `version`. A CRD that this
-    /// server has written after that revision keeps its newer state.
-    fn read(&mut self, entries: &[Arc<Entry>], version: u64) {
-        let mut before = std::mem::take(&mut self.known);
-        for entry in entries {
-            let known = match before.remove(&*entry.uid) {
-                Some(known) if known.revision == entry.revision || known.revision > version => Some(known),
-                // After a panic, the CRD is served as it was before.
-                known => contain(|| CrdState::read(&entry.parse(), entry.revision, known.as_ref())).or(known),
-            };
-            self.known.extend(known.map(|known| (entry.uid.to_string(), known)));
-        }
+    fn new(server: Arc<Server>) -> Option<Self> {
+        let definitions = server.resource("apiextensions.k8s.io", "customresourcedefinitions");
+        let shard = server.cache().shard(&definitions)?;
+        Some(Self { known: Known::new(&server.catalog()), server, definitions, shard, cursor: None })
     }
 
-    /// Puts the served CRDs into the catalog, sorted by group name and then by Kubernetes' version priority.
-    async fn install(&self) {
-        let alive = self.known.values().filter(|known| !known.is_terminating);
-        let revisions = alive.map(|known| (known.name.clone(), known.revision)).collect();
-        *self.server.extension::<LiveDefinitions>().0.write() = revisions;
-        let mut all: Vec<_> = self.known.values().flat_map(|known| &known.resources).cloned().collect();
-        all.sort_by_cached_key(|r| {
-            (r.group.clone(), std::cmp::Reverse(resource::version_priority(&r.version)), r.plural.clone())
-        });
-        let catalog = self.server.catalog();
-        let now: Vec<&Arc<Resource>> = catalog.iter().filter(|r| r.custom).collect();
-        let same = now.len() == all.len() && now.iter().zip(&all).all(|(a, b)| Arc::ptr_eq(a, b));
-        if !same {
-            for old in now.iter().filter(|old| !all.iter().any(|r| r.prefix == old.prefix)) {
-                self.server.extension::<Conversions>().forget(old);
-            }
-            self.server.set_catalog(Arc::new(catalog.with(all)));
-            self.prune_metrics();
-            self.server.extension::<Documents>().clear().await;
+    /// The names of the CRDs that may have changed since the last call.
+    fn changed_names(&mut self) -> BTreeSet<String> {
+        if let Some(Ok(events)) = self.cursor.as_mut().map(|cursor| cursor.read(usize::MAX)) {
+            let entries = events.iter().filter_map(|event| event.new.as_ref().or(event.old.as_ref()));
+            return entries.map(|entry| entry.key.to_string()).collect();
         }
+        let (entries, _, cursor) = self.shard.snapshot("", None);
+        self.cursor = Some(cursor);
+        entries.iter().map(|entry| entry.key.to_string()).chain(self.known.names().cloned()).collect()
+    }
+
+    /// Updates the known CRDs from the cache, and returns a revision up to which it has all their changes. A CRD that
+    /// this server has written after that revision keeps its newer state.
+    fn read(&mut self) -> u64 {
+        let version = self.shard.version();
+        for name in self.changed_names() {
+            let Some(entry) = self.shard.get(&name) else {
+                self.known.set(&name, None);
+                continue;
+            };
+            let known = self.known.get(&name);
+            let is_current = |known: &CrdState| {
+                known.revision == entry.revision || known.revision > version.max(entry.revision)
+            };
+            // After a panic, the CRD is served as it was before.
+            if !known.is_some_and(is_current)
+                && let Some(new) = contain(|| CrdState::read(&entry.parse(), entry.revision, known))
+            {
+                self.known.set(&name, Some(new));
+            }
+        }
+        version
+    }
+
+    /// Puts the changed CRDs into the catalog.
+    async fn install(&mut self) {
+        let (mut old, mut new) = (Vec::new(), Vec::new());
+        for (name, before) in self.known.take_changed() {
+            let known = self.known.get(&name);
+            let live = self.server.extension::<LiveDefinitions>();
+            match known.filter(|known| !known.is_terminating) {
+                Some(known) => live.0.write().insert(name, known.revision),
+                None => live.0.write().remove(&name),
+            };
+            let now = known.map_or(&[][..], |known| &known.resources);
+            if !before.iter().map(Arc::as_ptr).eq(now.iter().map(Arc::as_ptr)) {
+                old.extend(before);
+                new.extend_from_slice(now);
+            }
+        }
+        if old.is_empty() && new.is_empty() {
+            return;
+        }
+        let removed = self.server.replace_resources(&old, &new);
+        removed.iter().for_each(|old| self.server.extension::<Conversions>().forget(old));
+        if !removed.is_empty() {
+            self.prune_metrics();
+        }
+        self.server.extension::<Documents>().clear().await;
     }
 
     /// Removes the metrics of resources that neither this server nor an extension API server has.
     fn prune_metrics(&self) {
         let catalog = self.server.catalog();
-        let own: BTreeSet<(&str, &str)> = catalog.iter().map(|r| (&*r.group, &*r.plural)).collect();
         self.server.metrics().requests.retain(|group, version, resource| {
-            own.contains(&(group, resource))
+            catalog.preferred(group, resource).is_some()
                 || aggregator::remote_service(&self.server, group, version).is_some()
         });
     }
 
-    /// The names in this CRD's group that belong to built-in resources or other CRDs.
-    fn taken_names(&self, uid: &str) -> Taken {
-        let mut taken = Taken::default();
-        let Some(own) = self.known.get(uid) else { return taken };
-        for r in self.server.catalog().iter().filter(|r| !r.custom && r.group == own.group) {
-            taken.add(&Names {
-                plural: r.plural.clone(),
-                singular: r.singular.clone(),
-                kind: r.kind.clone(),
-                list_kind: r.list_kind.clone(),
-                short_names: r.short_names.clone(),
-                categories: Vec::new(),
-            });
-        }
-        let others = self.known.iter().filter(|(other, known)| *other != uid && known.group == own.group);
-        others.for_each(|(_, known)| taken.add(&known.held));
-        taken
-    }
-
     /// Reconciles all CRDs: names, conditions, the finalizer, and the deletion of objects.
     async fn reconcile(&mut self) -> Requeue {
-        let open = |(uid, known): &(&String, &CrdState)| {
-            !known.is_terminating && known.needs_names(&self.taken_names(uid))
-        };
-        if self.known.iter().any(|known| open(&known)) {
+        if self.known.unsettled().any(|crd| self.known.needs_names(crd)) {
             return match self.accept_all_names().await {
                 Ok(()) => Requeue::after(MAX_CONFLICT_BACKOFF / 10),
                 Err(status) if status.reason() == Reason::Conflict => {
@@ -251,7 +186,7 @@ impl Controller {
             };
         }
         let mut next = Requeue::default();
-        for known in self.known.values() {
+        for known in self.known.unsettled() {
             let done = match (known.is_terminating, known.established) {
                 (true, _) if known.has_finalizer => self.clean_up(known).await,
                 (false, false) if known.accepted => {
@@ -280,17 +215,15 @@ impl Controller {
         let (decided, _) = store::get(self.server.kv(), &key).await?;
         let mut decided = decided.map_or(0, |kv| kv.mod_revision);
         self.server.cache().wait_until_fresh().await?;
-        let (entries, version) = self.shard.list("", None);
-        self.read(&entries, version);
-        let waiting: Vec<String> = self.known.keys().cloned().collect();
-        for uid in waiting {
-            let taken = self.taken_names(&uid);
-            let Some(known) = self.known.get(&uid).filter(|k| !k.is_terminating && k.needs_names(&taken))
-            else {
+        self.read();
+        let waiting: Vec<String> = self.known.unsettled().map(|crd| crd.name.clone()).collect();
+        for name in waiting {
+            let Some(known) = self.known.get(&name).filter(|crd| self.known.needs_names(crd)) else {
                 continue;
             };
             let scope = Scope::server(&self.server, &self.definitions, "");
-            let change = AcceptNames { server: &self.server, taken: &taken, key: &key, decided };
+            let change =
+                AcceptNames { server: &self.server, all: &self.known, crd: known, key: &key, decided };
             let now = match scope.target(&known.name).guaranteed_update(&change).await {
                 Err(status) if status.reason() == Reason::NotFound => continue,
                 outcome => outcome?.object(),
@@ -298,7 +231,7 @@ impl Controller {
             let revision = now.resource_version().parse().unwrap_or(0);
             decided = decided.max(revision);
             let now = CrdState::read(&now, revision, Some(known));
-            self.known.insert(uid, now);
+            self.known.set(&name, Some(now));
         }
         Ok(())
     }
@@ -312,7 +245,8 @@ impl Controller {
     async fn clean_up(&self, known: &CrdState) -> api::Result<()> {
         if let Some(r) = known.resources.iter().find(|r| r.is_storage()) {
             self.server.cache().wait_until_fresh().await?;
-            let objects = stream::iter(self.server.cache().list(r, "").0.into_iter().map(Ok));
+            let (objects, _) = self.server.cache().list(r, "");
+            let concurrency = budget::concurrency(objects.iter().map(|entry| entry.len()));
             // If the CRD still exists after that list, the objects are its own.
             if self.shard.get(&known.name).is_none_or(|entry| *entry.uid != known.uid) {
                 return Ok(());
@@ -325,7 +259,7 @@ impl Controller {
                     _ => Ok(()),
                 }
             };
-            objects.try_for_each_concurrent(MAX_CONCURRENCY, delete).await?;
+            stream::iter(objects.into_iter().map(Ok)).try_for_each_concurrent(concurrency, delete).await?;
             self.server.cache().wait_until_fresh().await?;
             if !self.server.cache().list(r, "").0.is_empty() {
                 return Err(Status::service_unavailable("custom resources still have finalizers"));
@@ -358,7 +292,8 @@ impl Controller {
 /// CRD after the revision `decided`.
 struct AcceptNames<'a> {
     server: &'a Server,
-    taken: &'a Taken,
+    all: &'a Known,
+    crd: &'a CrdState,
     key: &'a str,
     decided: u64,
 }
@@ -368,7 +303,7 @@ impl Change for AcceptNames<'_> {
         if current.deletion_timestamp().is_some() {
             return Ok(Plan::Keep);
         }
-        let mut new = names::accept(current.clone(), self.taken);
+        let mut new = names::accept(current.clone(), &self.all.taken(self.crd, &Names::wanted(current)));
         if !new.finalizers().any(|f| f == CLEANUP) {
             let finalizers = new.finalizers().map(str::to_owned).chain([CLEANUP.to_owned()]);
             let finalizers: Vec<String> = finalizers.collect();

@@ -260,6 +260,13 @@ pub struct Config {
     pub runtime: Vec<(String, bool)>,
 }
 
+impl Flags {
+    /// The time for which a request may be queued.
+    pub(crate) fn queue_timeout(&self) -> Duration {
+        self.request_timeout / 4
+    }
+}
+
 impl TryFrom<Flags> for Config {
     type Error = Invalid;
 

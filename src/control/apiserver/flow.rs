@@ -33,8 +33,6 @@ const CATCH_ALL: &str = "catch-all";
 /// A list request takes one seat per this many objects, up to [`MAX_SEATS`] seats.
 const OBJECTS_PER_SEAT: usize = 100;
 const MAX_SEATS: usize = 10;
-/// A request may be queued for `--request-timeout` divided by this number.
-const QUEUE_TIMEOUT_DIVISOR: u32 = 4;
 
 /// The current FlowSchemas and levels.
 #[derive(Default)]
@@ -98,7 +96,7 @@ impl FlowControl {
             return (ids, Ok(None));
         };
         let level = if heartbeat::is_own_lease(user, info) { &level.reserved } else { &level.shared };
-        let max_wait = server.config().flags.request_timeout / QUEUE_TIMEOUT_DIVISOR;
+        let max_wait = server.config().flags.queue_timeout();
         let width = width(info, || objects(server, info));
         let waiting = QueuedGuard::new(&row.waiting);
         let seats = level.enter(row.schema.flow(user, info), width, max_wait).await;

@@ -4,6 +4,7 @@
 //! watch cache stays behind the store. A leader election removes no server from the load balancer.
 
 pub(crate) mod component_status;
+pub(crate) mod follow;
 
 use crate::{
     protocol::{request::RequestInfo, respond},
@@ -117,7 +118,7 @@ fn report(server: &Server, info: &RequestInfo) -> Response {
         };
     }
     let plain = |code, text: String| respond::raw(code, "text/plain; charset=utf-8", text.into());
-    // HAProxy's `disable-on-404` lets open connections finish and sends new ones to other servers.
+    // At a 404, a load balancer lets open connections finish and sends new ones to other servers.
     let drains = failed == [SHUTDOWN] && info.query.get(SHUTDOWN) == Some("404");
     match (found, failed.is_empty()) {
         (false, _) => plain(StatusCode::NOT_FOUND, "404 page not found\n".into()),

@@ -93,10 +93,19 @@ impl Server {
         self.catalog.read().clone()
     }
 
-    /// Replaces the catalog after a CRD was created, updated or deleted.
-    pub(crate) fn set_catalog(&self, catalog: Arc<Catalog>) {
-        self.cache.register(&catalog);
+    /// Replaces custom resources after a CRD was created, updated or deleted. Returns those without a successor.
+    pub(crate) fn replace_resources(
+        &self,
+        old: &[Arc<Resource>],
+        new: &[Arc<Resource>],
+    ) -> Vec<Arc<Resource>> {
+        let catalog = Arc::new(self.catalog().replacing(old, new));
+        let is_removed =
+            |old: &&Arc<Resource>| catalog.versions(&old.group, &old.plural).all(|r| r.prefix != old.prefix);
+        let removed: Vec<_> = old.iter().filter(is_removed).cloned().collect();
+        self.cache.register(&removed, new);
         *self.catalog.write() = catalog;
+        removed
     }
 
     /// A built-in resource in its storage version.

@@ -157,6 +157,8 @@ pub struct Range {
     pub end: Option<String>,
     /// Maximum number of keys to return, 0 for no limit.
     pub limit: u64,
+    /// Ends the page after the value with which it reaches this size, 0 for no limit. etcd ignores it.
+    pub max_bytes: u64,
     /// Revision to read at, 0 for the latest (linearizable).
     pub revision: u64,
     /// Return only the number of keys.
@@ -166,6 +168,22 @@ pub struct Range {
 }
 
 impl Range {
+    /// The most keys in a page.
+    pub(crate) const PAGE_KEYS: u64 = 1000;
+    const PAGE_BYTES: u64 = 4 << 20;
+
+    /// The first page of the keys with a prefix.
+    pub(crate) fn page(prefix: &str) -> Self {
+        let end = Some(prefix_end(prefix));
+        Self {
+            key: prefix.into(),
+            end,
+            limit: Self::PAGE_KEYS,
+            max_bytes: Self::PAGE_BYTES,
+            ..Self::default()
+        }
+    }
+
     /// The cheapest linearizable read.
     fn count(key: &str) -> Self {
         Self { key: key.into(), count_only: true, ..Self::default() }
@@ -177,7 +195,7 @@ impl Range {
 pub struct Page {
     /// The keys in order.
     pub kvs: Vec<KeyValue>,
-    /// Whether the range has more keys than the limit allowed.
+    /// Whether the range has more keys than the limits allowed.
     pub more: bool,
     /// How many keys the whole range has.
     pub count: u64,
@@ -235,7 +253,10 @@ pub enum KvError {
         Phrase::StoreFull
     )]
     NoSpace,
-    /// The store rejected the request, for example because it is too large or its lease does not exist.
+    /// The request exceeds the store's `--max-request-bytes`. Clients recognize etcd's message.
+    #[error("etcdserver: request is too large")]
+    TooLarge,
+    /// The store rejected the request, for example because its lease does not exist.
     #[error("the store refused the request: {0}")]
     Refused(String),
 }
@@ -308,6 +329,7 @@ impl From<KvError> for api::meta::status::Status {
             KvError::Future => Status::timeout("Too large resource version", 1),
             KvError::Encryption(why) => Status::internal(why),
             KvError::NoSpace => Status::internal(KvError::NoSpace.to_string()),
+            KvError::TooLarge => Status::too_large(KvError::TooLarge.to_string()),
             KvError::Refused(why) => Status::internal(format!("the store refused the request: {why}")),
         }
     }

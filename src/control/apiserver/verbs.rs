@@ -33,13 +33,17 @@ mod watch;
 
 use crate::{
     blocking,
+    budget::{self, Budget, Held},
+    metrics::requests::exclude_from_sli,
     protocol::{body, request::RequestInfo, respond, upgrade::is_websocket},
     server::Server,
     tunnel::websocket,
     user::UserInfo,
+    watchcache::Entry,
 };
 use api::{catalog::Resource, meta::status::Status};
 use axum::{
+    body::Body,
     extract::{Request, ws::WebSocketUpgrade},
     response::Response,
 };
@@ -68,21 +72,37 @@ pub(crate) async fn serve(
         None
     };
     let ctx = Context::new(server, user, info, resource, parts.headers)?;
-    let bytes = if ctx.info.read_only() { Bytes::new() } else { body::read(body).await? };
+    let (bytes, _held) = if ctx.info.read_only() { Default::default() } else { admit(&ctx, body).await? };
     ctx.resource.deprecation.iter().for_each(|text| ctx.warn(text.clone()));
-    let is_large = bytes.len().max(changed_size(&ctx)) > BLOCKING_THRESHOLD_BYTES;
+    let is_large = bytes.len().max(changed(&ctx).map_or(0, |entry| entry.len())) > BLOCKING_THRESHOLD_BYTES;
     let response = blocking::poll(is_large, pin!(dispatch(&ctx, bytes, socket))).await;
     // Error responses carry the warnings too.
     let response = response.unwrap_or_else(|status| respond::error(&status));
     Ok(ctx.with_warnings(response))
 }
 
-/// The cached size in bytes of the object that a request changes.
-fn changed_size(ctx: &Context) -> usize {
-    if !matches!(ctx.info.verb, "update" | "patch" | "delete") {
-        return 0;
+/// Reads the body of a write, and waits until the server has the memory for it.
+pub(crate) async fn admit(ctx: &Context, body: Body) -> api::Result<(Bytes, Held)> {
+    if budget::is_exempt(&ctx.user) {
+        return Ok((body::read(body, |_| Ok(())).await?, Held::default()));
     }
-    ctx.cache().get(&ctx.stored, &ctx.namespace, &ctx.info.name).map_or(0, |entry| entry.len())
+    let budget = ctx.server.extension::<Budget>();
+    let mut held = Held::default();
+    let bytes = body::read(body, |size| budget.receive(&mut held, &ctx.user, size)).await?;
+    let stored = changed(ctx).map(|entry| entry.to_bytes());
+    if let Some(cost) = budget::cost(&bytes, &stored.unwrap_or_default()) {
+        let patience = ctx.server.config().flags.queue_timeout();
+        Box::pin(exclude_from_sli(budget.enter(&mut held, &ctx.user, cost, patience))).await?;
+    }
+    Ok((bytes, held))
+}
+
+/// The cached object that a request changes.
+fn changed(ctx: &Context) -> Option<Arc<Entry>> {
+    if !matches!(ctx.info.verb, "update" | "patch" | "delete") {
+        return None;
+    }
+    ctx.cache().get(&ctx.stored, &ctx.namespace, &ctx.info.name)
 }
 
 async fn dispatch(

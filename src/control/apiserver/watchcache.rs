@@ -39,7 +39,7 @@ pub(crate) use converted::{Call, Converted, shared};
 pub(crate) use derived::Derived;
 pub(crate) use document::versioned;
 pub(crate) use entry::{Entry, Event, EventType, line};
-pub(crate) use shard::{Cursor, Shard, TooOld};
+pub(crate) use shard::{Cursor, Head, Lookup, Shard, TooOld};
 
 use crate::store::{KeyValue, Kv, KvError};
 use api::catalog::{Catalog, Resource};
@@ -83,15 +83,10 @@ struct Topology {
 }
 
 impl Topology {
-    /// Removes the shards of custom resources that are not in `stored`.
-    fn forget_others(&mut self, stored: &[Arc<Resource>]) {
-        let known = |prefix: &str| stored.iter().any(|r| r.prefix.trim_matches('/') == prefix);
-        let gone = |(prefix, shard): (&String, &Arc<Shard>)| {
-            (shard.is_custom() && !known(prefix)).then(|| prefix.clone())
-        };
-        let gone: Vec<String> = self.shards.iter().filter_map(gone).collect();
-        for prefix in gone {
-            let left = self.shards.remove(&prefix).map(|shard| shard.close()).unwrap_or_default();
+    /// Removes the shards of these resources.
+    fn forget(&mut self, removed: &[Arc<Resource>]) {
+        for prefix in removed.iter().map(|r| r.prefix.trim_matches('/')) {
+            let left = self.shards.remove(prefix).map(|shard| shard.close()).unwrap_or_default();
             self.raw.extend(left.into_iter().map(|(suffix, kv)| (format!("{prefix}/{suffix}"), kv)));
         }
     }
@@ -117,23 +112,26 @@ impl WatchCache {
             currency: Mutex::new(currency::Currency::new(Instant::now())),
             watch_stalled: Notify::new(),
         };
-        cache.register(catalog);
+        cache.register(&[], &crate::store::keys::stored(catalog));
         Arc::new(cache)
     }
 
-    /// Updates the shards to match a catalog. New resources take their keys from `raw`; resources whose CRD
+    /// Updates the shards for resources that were removed, added or changed. New resources take their keys from `raw`; resources whose CRD
     /// was deleted return their keys to `raw`.
-    pub(crate) fn register(&self, catalog: &Catalog) {
+    pub(crate) fn register(&self, removed: &[Arc<Resource>], new: &[Arc<Resource>]) {
+        let stored: Vec<_> = new.iter().filter(|r| r.is_stored()).cloned().collect();
+        // Built before the lock is taken, and dropped after it is released.
+        let mut adapted: Vec<_> =
+            stored.iter().map(|r| self.shard(r).map(|shard| shard.adapt(r)).unwrap_or_default()).collect();
         let mut guard = self.shards.write();
         let topology = &mut *guard;
         // A new shard has no history: watches can begin at its first state or later.
         let start = self.applied().max(topology.raw_revision);
-        let stored = crate::store::keys::stored(catalog);
-        topology.forget_others(&stored);
-        for resource in stored {
+        topology.forget(removed);
+        for (resource, adapted) in stored.into_iter().zip(&mut adapted) {
             let prefix = resource.prefix.trim_matches('/').to_string();
             if let Some(shard) = topology.shards.get(&prefix) {
-                shard.set_resource(resource);
+                shard.set_resource(resource, adapted);
                 continue;
             }
             let shard = Arc::new(Shard::new(resource, start));
@@ -195,11 +193,23 @@ impl WatchCache {
         namespace: &str,
         node: Option<&str>,
     ) -> (Vec<Arc<Entry>>, u64) {
+        let head = self.head(r, namespace, node.map(Lookup::Node), usize::MAX);
+        (head.entries, head.revision)
+    }
+
+    /// Like [`WatchCache::list_on_node`], but may stop after `count` objects.
+    pub(crate) fn head(
+        &self,
+        r: &Resource,
+        namespace: &str,
+        lookup: Option<Lookup<'_>>,
+        count: usize,
+    ) -> Head {
         // Read `applied` first: the shard then certainly contains everything up to that revision.
         let applied = *self.applied.borrow();
-        let Some(shard) = self.shard(r) else { return (Vec::new(), applied) };
-        let (entries, version) = shard.list(&crate::store::keys::namespace_prefix(r, namespace), node);
-        (entries, applied.max(version))
+        let prefix = crate::store::keys::namespace_prefix(r, namespace);
+        let head = self.shard(r).map(|shard| shard.head(&prefix, lookup, count)).unwrap_or_default();
+        Head { revision: applied.max(head.revision), ..head }
     }
 
     /// Returns the damaged entries that [`WatchCache::list`] leaves out.

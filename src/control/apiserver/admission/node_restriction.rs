@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     attributes::Attributes,
-    authz::refs::{self, ReferenceKind},
+    references::{self, ReferenceKind},
     registry::Reads,
     user::BOOTSTRAPPERS,
 };
@@ -183,7 +183,9 @@ fn referenced(pod: &Object) -> Option<&'static str> {
         by_volume.or_else(|| projections(pod, "clusterTrustBundle").next().map(|_| "clustertrustbundles"));
     let by_volume =
         by_volume.or_else(|| projections(pod, "podCertificate").next().map(|_| "podcertificates"));
-    by_volume.or(refs::refers_to_something(pod).map(singular_name)).or(has_claims.then_some("resourceclaims"))
+    by_volume
+        .or(references::refers_to_something(pod).map(singular_name))
+        .or(has_claims.then_some("resourceclaims"))
 }
 
 fn singular_name(kind: ReferenceKind) -> &'static str {
@@ -338,7 +340,7 @@ async fn token(review: &Review<'_>, node: &str) -> api::Result<()> {
 async fn drivers(review: &Review<'_>, pod: &Object) -> Vec<Object> {
     let inline = pod.list_at("spec.volumes").iter().filter_map(|volume| volume["csi"]["driver"].as_str());
     let mut names: BTreeSet<String> = inline.map(str::to_owned).collect();
-    for claim in refs::claims(pod) {
+    for claim in references::claims(pod) {
         if let Ok(claim) = find(review, "persistentvolumeclaims", pod.namespace(), &claim).await
             && let Ok(volume) = find(review, "persistentvolumes", "", claim.str_at("spec.volumeName")).await
         {

@@ -178,9 +178,9 @@ pub(super) fn inputs(review: &Review<'_>, request: Value) -> api::Result<Inputs>
 
 /// All versions of a resource, starting with the requested one.
 fn versions<'a>(catalog: &'a Catalog, requested: &'a Resource) -> impl Iterator<Item = &'a Resource> {
-    let others = catalog.iter().map(AsRef::as_ref).filter(move |r: &&Resource| {
-        r.storage == requested.storage && r.plural == requested.plural && r.gvk() != requested.gvk()
-    });
+    let others = catalog.named(&requested.plural).map(AsRef::as_ref);
+    let others =
+        others.filter(move |r: &&Resource| r.storage == requested.storage && r.gvk() != requested.gvk());
     once(requested).chain(others)
 }
 

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::review::{Operation, Plugin, Review};
 use crate::{
-    authz::refs::{self, ReferenceKind},
+    references::{self, ReferenceKind},
     registry::Reads,
 };
 
@@ -98,7 +98,7 @@ async fn find(review: &Review<'_>, name: &str) -> api::Result<Arc<Object>> {
 /// content.
 fn check_mirror(pod: &Object) -> Result<(), String> {
     let mut kinds = Vec::new();
-    refs::visit(pod, &mut |kind, _| kinds.push(kind));
+    references::visit(pod, &mut |kind, _| kinds.push(kind));
     let mut projected = pod.list_at("spec.volumes").iter().flat_map(sources);
     if kinds.contains(&ReferenceKind::ServiceAccount) {
         Err("a mirror pod may not reference service accounts".into())

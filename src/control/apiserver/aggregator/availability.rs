@@ -251,7 +251,7 @@ async fn register(server: &Server, resource: &Resource) {
         let name = format!("{version}.{group}");
         // metrics-server installs its own APIService under this name.
         if !names.contains(name.as_str()) && *group != METRICS {
-            let custom = catalog.iter().any(|r| r.custom && r.group == *group);
+            let custom = catalog.of_group(group).any(|r| r.custom);
             let service = local_api_service(&name, group, version, custom, at);
             let made = server.create(resource, service).await;
             if let Err(error) = made.map(drop) {

@@ -1,7 +1,7 @@
 //! The Node authorizer: a node may read the objects that its pods need, and write its own Node, Lease and
 //! CSINode.
 //!
-//! The graph node → pod → object is not stored but walked per request: a request names one object, and only
+//! The graph node → pod → object is walked per request, over the node's own pods: a request names one object, and only
 //! pods in that object's namespace can refer to it. [`NODE`] lists a node's overall permissions.
 //! `admission/node_restriction.rs` restricts the content of its writes.
 
@@ -9,12 +9,10 @@ use std::sync::Arc;
 
 use api::Object;
 
-use super::{
-    refs::{self, ReferenceKind},
-    verdict::Verdict,
-};
+use super::verdict::Verdict;
 use crate::{
     attributes::Attributes,
+    references::{self, ReferenceKind, References},
     roles::{cluster_roles::NODE, policy::RuleRow},
     server::Server,
     user::UserInfo,
@@ -26,8 +24,8 @@ pub(crate) trait View {
     fn get(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Arc<Object>>;
     /// Whether a pod is bound to a node.
     fn is_bound(&self, node: &str, namespace: &str, name: &str) -> bool;
-    /// The pods of a node in a namespace, or in all namespaces if it is empty.
-    fn pods(&self, node: &str, namespace: &str) -> Box<dyn Iterator<Item = Object>>;
+    /// The references of the pods of a node in a namespace, or in all namespaces if it is empty.
+    fn pods(&self, node: &str, namespace: &str) -> Box<dyn Iterator<Item = Arc<References>>>;
 }
 
 /// The watch cache as it is now.
@@ -44,11 +42,9 @@ impl View for Cached<'_> {
         pod.is_some_and(|pod| pod.field("spec.nodeName") == node)
     }
 
-    /// Parses pods lazily and does not cache them, or the nodes' requests would keep every pod parsed in
-    /// memory.
-    fn pods(&self, node: &str, namespace: &str) -> Box<dyn Iterator<Item = Object>> {
+    fn pods(&self, node: &str, namespace: &str) -> Box<dyn Iterator<Item = Arc<References>>> {
         let (pods, _) = self.0.cache().list_on_node(&self.0.resource("", "pods"), namespace, Some(node));
-        Box::new(pods.into_iter().map(|pod| pod.parse()))
+        Box::new(pods.into_iter().map(|pod| pod.references()))
     }
 }
 
@@ -138,14 +134,8 @@ fn is_related(view: &dyn View, node: &str, attrs: &Attributes<'_>) -> bool {
     }
 }
 
-/// The pods bound to the node, except mirror pods: the node creates those itself, so they must not grant
-/// access.
-fn bound_pods(view: &dyn View, node: &str, namespace: &str) -> impl Iterator<Item = Object> + use<> {
-    view.pods(node, namespace).filter(|pod| pod.annotation("kubernetes.io/config.mirror").is_none())
-}
-
 fn pod_refers(view: &dyn View, node: &str, namespace: &str, kind: ReferenceKind, name: &str) -> bool {
-    !namespace.is_empty() && bound_pods(view, node, namespace).any(|pod| refs::refers(&pod, kind, name))
+    !namespace.is_empty() && view.pods(node, namespace).any(|pod| pod.names(kind).any(|one| one == name))
 }
 
 fn is_volume_related(view: &dyn View, node: &str, volume: &str) -> bool {
@@ -157,15 +147,15 @@ fn is_volume_related(view: &dyn View, node: &str, volume: &str) -> bool {
 /// Whether a PersistentVolume used by the node's pods needs the Secret. A claim can name any volume, so only
 /// the volume's `claimRef` proves the binding.
 fn volume_refers(view: &dyn View, node: &str, namespace: &str, secret: &str) -> bool {
-    let volume_of = |pod: &Object, name: &str| {
-        let claim = view.get("", "persistentvolumeclaims", pod.namespace(), name)?;
+    let volume_of = |pod: &References, name: &str| {
+        let claim = view.get("", "persistentvolumeclaims", &pod.namespace, name)?;
         let volume = view.get("", "persistentvolumes", "", claim.str_at("spec.volumeName"))?;
         let owner = (volume.str_at("spec.claimRef.namespace"), volume.str_at("spec.claimRef.name"));
-        (owner == (pod.namespace(), name)).then_some(volume)
+        (owner == (&*pod.namespace, name)).then_some(volume)
     };
-    bound_pods(view, node, "").any(|pod| {
-        let mut volumes = refs::claims(&pod).into_iter().filter_map(|claim| volume_of(&pod, &claim));
-        volumes.any(|volume| refs::volume_needs(&volume, namespace, secret))
+    view.pods(node, "").any(|pod| {
+        let mut volumes = pod.names(ReferenceKind::Claim).filter_map(|claim| volume_of(&pod, claim));
+        volumes.any(|volume| references::volume_needs(&volume, namespace, secret))
     })
 }
 

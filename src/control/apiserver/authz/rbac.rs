@@ -1,11 +1,12 @@
 //! The RBAC authorizer: an index from subject to rules, built from roles and bindings.
 //!
-//! All requests share the index. It is rebuilt when any of the four RBAC kinds changes in the watch cache.
+//! All requests share the index. The first one after a change in the watch cache applies that change.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use api::Object;
+use parking_lot::RwLock;
 use serde_json::Value;
 
 use super::{rules::Rule, verdict::Verdict};
@@ -13,99 +14,142 @@ use crate::{
     attributes::Attributes,
     server::Server,
     user::{UserInfo, account_user},
-    watchcache::Derived,
+    watchcache::{Cursor, Entry, TooOld},
 };
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 const KINDS: [&str; 4] = ["roles", "clusterroles", "rolebindings", "clusterrolebindings"];
 
-/// The index for the current contents of the watch cache.
+/// The index, and its position in the changes of each of [`KINDS`].
 #[derive(Default)]
-pub(crate) struct Rbac(Derived<Index, 4>);
+pub(crate) struct Rbac(RwLock<(Index, Vec<Cursor>)>);
 
 impl Rbac {
-    pub(crate) fn index(&self, server: &Server) -> Arc<Index> {
-        let shards = || KINDS.map(|plural| server.cache().shard(&server.resource(GROUP, plural)));
-        self.0.get(shards, |[roles, cluster_roles, bindings, cluster_bindings], _| {
-            Index::build(&roles, &cluster_roles, &bindings, &cluster_bindings)
-        })
+    /// Calls `look` with the index for the current contents of the watch cache.
+    pub(crate) fn read<T>(&self, server: &Server, look: impl FnOnce(&Index) -> T) -> T {
+        {
+            let (index, cursors) = &*self.0.read();
+            if !cursors.is_empty() && !cursors.iter().any(Cursor::is_behind) {
+                return look(index);
+            }
+        }
+        let (index, cursors) = &mut *self.0.write();
+        if cursors.is_empty() || cursors.iter_mut().try_for_each(|cursor| index.follow(cursor)).is_err() {
+            (*index, *cursors) = load(server);
+        }
+        look(index)
     }
 }
 
-/// Rules granted to one subject by one binding.
+fn load(server: &Server) -> (Index, Vec<Cursor>) {
+    let mut index = Index::default();
+    let mut cursors = Vec::new();
+    for shard in KINDS.iter().filter_map(|plural| server.cache().shard(&server.resource(GROUP, plural))) {
+        let (entries, _, cursor) = shard.snapshot("", None);
+        entries.iter().for_each(|entry| index.add(&entry.parse()));
+        cursors.push(cursor);
+    }
+    (index, cursors)
+}
+
+/// A role that one binding grants to one subject.
 #[derive(Debug)]
 struct Grant {
-    /// The namespace in which the grant applies; `None` for cluster-wide.
-    namespace: Option<String>,
-    rules: Option<Arc<Vec<Rule>>>,
+    /// The key in [`Index::roles`].
+    role: (String, String),
     /// Describes the binding in the reason of a decision:
     /// `ClusterRoleBinding "x" of ClusterRole "y" to User "z"`.
     through: String,
-    /// The error message for a missing role, used when `rules` is `None`.
+    /// The error message if the role does not exist.
     missing: String,
 }
 
-/// All grants by subject.
+/// Grants by subject, by the binding's namespace, and by its name. The namespace is empty for cluster-wide ones.
+type Grants = HashMap<String, HashMap<String, BTreeMap<String, Grant>>>;
+
+/// All roles and grants.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
-    users: HashMap<String, Vec<Arc<Grant>>>,
-    groups: HashMap<String, Vec<Arc<Grant>>>,
+    /// The rules by namespace and name.
+    roles: HashMap<(String, String), Arc<Vec<Rule>>>,
+    users: Grants,
+    groups: Grants,
 }
 
-type Roles = HashMap<(String, String), Arc<Vec<Rule>>>;
+fn is_binding(object: &Object) -> bool {
+    object.get("roleRef").is_some()
+}
+
+fn subjects(binding: &Object) -> impl Iterator<Item = (bool, String, String)> {
+    binding.list_at("subjects").iter().filter_map(|subject| subject_of(subject, binding.namespace()))
+}
 
 impl Index {
-    /// Builds the index from all objects of the four kinds.
-    pub(crate) fn build(
-        roles: &[Arc<Object>],
-        cluster_roles: &[Arc<Object>],
-        bindings: &[Arc<Object>],
-        cluster_bindings: &[Arc<Object>],
-    ) -> Self {
-        let known: Roles = roles
-            .iter()
-            .chain(cluster_roles)
-            .map(|role| ((role.namespace().to_owned(), role.name().to_owned()), Arc::new(rules_in(role))))
-            .collect();
-        let mut index = Self::default();
-        for binding in bindings.iter().chain(cluster_bindings) {
-            index.add(&known, binding);
+    /// Applies the unread changes. A damaged object counts as deleted.
+    fn follow(&mut self, cursor: &mut Cursor) -> Result<(), TooOld> {
+        let readable = |entry: Option<&Entry>| entry.filter(|entry| !entry.is_damaged()).map(Entry::parse);
+        for event in cursor.read(usize::MAX)? {
+            readable(event.old.as_deref()).iter().for_each(|old| self.remove(old));
+            readable(event.new.as_deref()).iter().for_each(|new| self.add(new));
         }
-        index
+        Ok(())
     }
 
-    fn add(&mut self, known: &Roles, binding: &Object) {
-        let namespace = binding.namespace();
-        let role_kind = binding.str_at("roleRef.kind");
-        let role_name = binding.str_at("roleRef.name");
+    /// Adds a role or a binding.
+    fn add(&mut self, object: &Object) {
+        let namespace = object.namespace();
+        if !is_binding(object) {
+            self.roles.insert((namespace.to_owned(), object.name().to_owned()), Arc::new(rules_in(object)));
+            return;
+        }
+        let role_kind = object.str_at("roleRef.kind");
+        let role_name = object.str_at("roleRef.name");
         let home = if role_kind == "Role" { namespace } else { "" };
-        let rules = known.get(&(home.to_owned(), role_name.to_owned())).cloned();
-        let subjects = binding.get("subjects").and_then(Value::as_array);
-        for subject in subjects.into_iter().flatten() {
-            let Some((is_group, key, shown)) = subject_of(subject, namespace) else { continue };
-            let grant = Arc::new(Grant {
-                namespace: (!namespace.is_empty()).then(|| namespace.to_owned()),
-                rules: rules.clone(),
-                through: grant_reason(binding, role_kind, role_name, &shown),
+        for (is_group, subject, shown) in subjects(object) {
+            let grant = Grant {
+                role: (home.to_owned(), role_name.to_owned()),
+                through: grant_reason(object, role_kind, role_name, &shown),
                 missing: format!("{}.{GROUP} {role_name:?} not found", role_kind.to_lowercase()),
-            });
-            let map = if is_group { &mut self.groups } else { &mut self.users };
-            map.entry(key).or_default().push(grant);
+            };
+            let grants = if is_group { &mut self.groups } else { &mut self.users };
+            let by_binding = grants.entry(subject).or_default().entry(namespace.to_owned()).or_default();
+            by_binding.entry(object.name().to_owned()).or_insert(grant);
+        }
+    }
+
+    /// Undoes [`Index::add`].
+    fn remove(&mut self, object: &Object) {
+        let namespace = object.namespace();
+        if !is_binding(object) {
+            self.roles.remove(&(namespace.to_owned(), object.name().to_owned()));
+            return;
+        }
+        for (is_group, subject, _) in subjects(object) {
+            let grants = if is_group { &mut self.groups } else { &mut self.users };
+            let Some(by_namespace) = grants.get_mut(&subject) else { continue };
+            let Some(by_binding) = by_namespace.get_mut(namespace) else { continue };
+            by_binding.remove(object.name());
+            if by_binding.is_empty() {
+                by_namespace.remove(namespace);
+            }
+            if by_namespace.is_empty() {
+                grants.remove(&subject);
+            }
         }
     }
 
     fn grants<'a>(&'a self, user: &'a UserInfo, namespace: &'a str) -> impl Iterator<Item = &'a Grant> {
-        let own = self.users.get(&user.name).into_iter().flatten();
-        let groups = user.groups.iter().filter_map(|group| self.groups.get(group)).flatten();
-        let holds = move |grant: &&Grant| grant.namespace.as_deref().is_none_or(|home| home == namespace);
-        own.chain(groups).map(Arc::as_ref).filter(holds)
+        let groups = user.groups.iter().filter_map(|group| self.groups.get(group));
+        let homes = move || (!namespace.is_empty()).then_some(namespace).into_iter().chain([""]);
+        let subjects = self.users.get(&user.name).into_iter().chain(groups);
+        subjects.flat_map(move |all| homes().filter_map(move |home| all.get(home))).flat_map(BTreeMap::values)
     }
 
     /// Allows the request if a binding grants it. The reason names the binding.
     pub(crate) fn authorize(&self, user: &UserInfo, attrs: &Attributes<'_>) -> Verdict {
         let mut missing = Vec::new();
         for grant in self.grants(user, attrs.namespace) {
-            match &grant.rules {
+            match self.roles.get(&grant.role) {
                 Some(rules) if rules.iter().any(|rule| rule.allows(attrs)) => {
                     return Verdict::allow(["RBAC: allowed by ", &grant.through].concat());
                 }
@@ -126,7 +170,7 @@ impl Index {
         let mut rules = Vec::new();
         let mut missing = Vec::new();
         for grant in self.grants(user, namespace) {
-            match &grant.rules {
+            match self.roles.get(&grant.role) {
                 Some(found) => rules.push(found.clone()),
                 None => missing.push(grant.missing.clone()),
             }
@@ -203,7 +247,43 @@ mod tests {
                 "subjects": [{"kind": "ServiceAccount", "name": "sam"}],
             })),
         ];
-        Index::build(&roles, &cluster_roles, &bindings, &cluster_bindings)
+        let mut index = Index::default();
+        bindings
+            .iter()
+            .chain(&cluster_bindings)
+            .chain(&roles)
+            .chain(&cluster_roles)
+            .for_each(|one| index.add(one));
+        index
+    }
+
+    #[test]
+    fn a_removed_role_or_binding_grants_nothing_and_leaves_nothing() {
+        let role = object(json!({
+            "metadata": {"name": "r", "namespace": "a"},
+            "rules": [{"verbs": ["get"], "apiGroups": [""], "resources": ["pods"]}],
+        }));
+        let binding = |name: &str| {
+            let subjects = json!([{"kind": "User", "name": "eve"}, {"kind": "User", "name": "eve"}]);
+            let metadata = json!({"name": name, "namespace": "a"});
+            object(
+                json!({"metadata": metadata, "roleRef": {"kind": "Role", "name": "r"}, "subjects": subjects}),
+            )
+        };
+        let mut index = Index::default();
+        let mut check = |change: fn(&mut Index, &Object), object: &Object, expect: bool| {
+            change(&mut index, object);
+            let attrs = Attributes { namespace: "a", ..Attributes::resource("get", "", "pods") };
+            assert_eq!(index.authorize(&user("eve"), &attrs).is_allowed(), expect);
+        };
+        check(Index::add, &binding("one"), false);
+        check(Index::add, &role, true);
+        check(Index::add, &binding("two"), true);
+        check(Index::remove, &binding("one"), true);
+        check(Index::remove, &role, false);
+        check(Index::add, &role, true);
+        check(Index::remove, &binding("two"), false);
+        assert!(index.users.is_empty());
     }
 
     fn user(name: &str) -> UserInfo {

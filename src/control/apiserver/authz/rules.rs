@@ -3,6 +3,8 @@
 //! The semantics are those of `rbac.authorization.k8s.io/v1 PolicyRule`. Users and bindings are handled in
 //! `rbac.rs`.
 
+use std::collections::{HashMap, HashSet};
+
 use serde::Deserialize;
 
 use crate::attributes::{Attributes, url_matches};
@@ -112,8 +114,41 @@ fn url_covers(owned: &str, wanted: &str) -> bool {
 
 /// The rules of `wanted` that `owned` does not fully cover. Granting them would be a privilege escalation.
 pub(crate) fn uncovered<'a>(owned: &[Rule], wanted: &'a [Rule]) -> Vec<&'a Rule> {
-    let covered = |rule: &Rule| rule.permissions().all(|piece| owned.iter().any(|rule| grants(rule, piece)));
-    wanted.iter().filter(|rule| !covered(rule)).collect()
+    let mut by_word: ByWord<'_> = HashMap::new();
+    for rule in owned {
+        let words =
+            [&rule.verbs, &rule.api_groups, &rule.resources, &rule.resource_names].into_iter().flatten();
+        words.for_each(|word| by_word.entry(word).or_default().push(rule));
+    }
+    let is_granted = |piece: Permission<'_>| {
+        let words = match piece {
+            Permission::Resource { resource, name, .. } => [name, Some(resource)],
+            Permission::Url { .. } => [None, None],
+        };
+        let likely = words.into_iter().flatten().filter_map(|word| by_word.get(word)).flatten().copied();
+        likely.chain(owned).any(|rule| grants(rule, piece))
+    };
+    wanted.iter().filter(|rule| !condensed(rule, &by_word).permissions().all(is_granted)).collect()
+}
+
+/// Rules by each of their verbs, groups, resources and names.
+type ByWord<'a> = HashMap<&'a str, Vec<&'a Rule>>;
+
+/// A rule that is covered exactly if `rule` is, without the repetitions that multiply its permissions. Only a wildcard
+/// covers a verb, group or name that no owned rule has, so the first of these stands for all.
+fn condensed(rule: &Rule, owned: &ByWord<'_>) -> Rule {
+    let distinct = |list: &[String], is_literal: bool| -> Vec<String> {
+        let mut seen = HashSet::new();
+        let counts = |word: &str| !is_literal || owned.contains_key(word);
+        list.iter().filter(|word| seen.insert(counts(word).then_some(*word))).cloned().collect()
+    };
+    Rule {
+        verbs: distinct(&rule.verbs, true),
+        api_groups: distinct(&rule.api_groups, true),
+        resources: distinct(&rule.resources, false),
+        resource_names: distinct(&rule.resource_names, true),
+        non_resource_urls: distinct(&rule.non_resource_urls, false),
+    }
 }
 
 /// A rule as Kubernetes prints it in escalation errors: `{APIGroups:[""], Resources:["pods"], Verbs:["get"]}`.
@@ -189,6 +224,19 @@ mod tests {
         check(rule("list", "", "pods", "x"), pods("list", "", ""), false);
         check(rule("get", "-", "pods", "-"), pods("get", "", "x"), false);
         check(urls("get", "*"), pods("get", "", "x"), false);
+    }
+
+    #[test]
+    fn long_lists_do_not_multiply_in_the_check_for_escalation() {
+        let many = |word: &str| Vec::from_iter((0..2000).map(|number| format!("{word}{number}"))).join(",");
+        let pods = ["pods"; 2000].join(",");
+        let wanted = [rule(&many("verb"), &many("group"), &pods, &many("name"))];
+        assert!(uncovered(&[rule("*", "*", "pods", "-")], &wanted).is_empty());
+        for owned in
+            [rule("verb0", "*", "pods", "-"), rule("*", "group0", "*", "-"), rule("*", "*", "*", "name0")]
+        {
+            assert_eq!(uncovered(&[owned], &wanted).len(), 1);
+        }
     }
 
     #[test]

@@ -13,7 +13,7 @@ use crate::{
 };
 use api::meta::status::Status;
 use axum::{extract::Request, response::Response};
-use http::{HeaderMap, Method};
+use http::{HeaderMap, Method, Version};
 use std::{net::IpAddr, sync::Arc};
 
 pub(super) async fn dispatch(
@@ -77,7 +77,7 @@ pub(super) async fn dispatch(
 async fn non_resource(
     server: &Arc<Server>,
     user: &UserInfo,
-    info: &RequestInfo,
+    info: &Arc<RequestInfo>,
     request: Request,
 ) -> api::Result<Response> {
     let caught_up = if is_discovery(info) { gate::wait_for_discovery(server).await } else { Ok(()) };
@@ -87,7 +87,7 @@ async fn non_resource(
     if info.path.trim_matches('/') == "apis" {
         aggregator::catch_up(server).await;
     }
-    match own_path(server, user, info, request.headers()).await {
+    match own_path(server, user, info, request.headers(), request.version()).await {
         Err(status) if status.code() == 404 => caught_up.and(Err(status)),
         answer => answer,
     }
@@ -123,11 +123,13 @@ fn needs_namespace(info: &RequestInfo) -> bool {
 async fn own_path(
     server: &Arc<Server>,
     user: &UserInfo,
-    info: &RequestInfo,
+    info: &Arc<RequestInfo>,
     headers: &HeaderMap,
+    version: Version,
 ) -> api::Result<Response> {
     let parts: Vec<&str> = info.path.trim_matches('/').split('/').collect();
     match parts.as_slice() {
+        ["readyz"] if health::follow::is_requested(info, version) => Ok(health::follow::answer(server, info)),
         ["healthz" | "livez" | "readyz", ..] => Ok(health::answer(server, info)),
         ["metrics"] => Ok(metrics::answer(server)),
         ["metrics", "slis"] => Ok(metrics::slis(server)),

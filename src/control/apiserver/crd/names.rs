@@ -5,8 +5,8 @@
 //! - A name in `status.acceptedNames` belongs to that CRD until the CRD releases it or is deleted.
 //! - An established CRD stays established.
 
-use api::Object;
 use api::meta::condition::holds;
+use api::{Object, Resource};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 
@@ -51,6 +51,26 @@ impl Names {
         }
     }
 
+    /// The names of a built-in resource.
+    pub(super) fn of(resource: &Resource) -> Self {
+        Names {
+            plural: resource.plural.clone(),
+            singular: resource.singular.clone(),
+            kind: resource.kind.clone(),
+            list_kind: resource.list_kind.clone(),
+            short_names: resource.short_names.clone(),
+            categories: Vec::new(),
+        }
+    }
+
+    /// The names of the resource, and those of the kind.
+    fn by_class(&self) -> [Vec<&str>; 2] {
+        let resources = [&self.plural, &self.singular].into_iter().chain(&self.short_names).collect();
+        [resources, vec![&self.kind, &self.list_kind]].map(|names: Vec<&String>| {
+            names.into_iter().map(String::as_str).filter(|name| !name.is_empty()).collect()
+        })
+    }
+
     fn to_value(&self) -> Value {
         let mut map = Map::new();
         map.insert("plural".into(), self.plural.as_str().into());
@@ -76,14 +96,39 @@ pub(super) struct Taken {
     kinds: BTreeSet<String>,
 }
 
-impl Taken {
-    /// Adds a resource's names. Plural, singular and short names conflict with each other, as do kinds and
-    /// list kinds.
-    pub(super) fn add(&mut self, names: &Names) {
-        let resources = [&names.plural, &names.singular].into_iter().chain(&names.short_names);
-        self.resources.extend(resources.filter(|name| !name.is_empty()).cloned());
-        self.kinds
-            .extend([&names.kind, &names.list_kind].into_iter().filter(|name| !name.is_empty()).cloned());
+/// The holders of all names. Plural, singular and short names conflict with each other, as do kinds and list kinds.
+#[derive(Debug, Default)]
+pub(super) struct Holders {
+    /// Each entry has a group, a name and its holder.
+    resources: BTreeSet<[String; 3]>,
+    kinds: BTreeSet<[String; 3]>,
+}
+
+impl Holders {
+    /// Records that `holder` has these names, or no longer has them.
+    pub(super) fn set(&mut self, group: &str, holder: &str, names: &Names, is_held: bool) {
+        for (entries, names) in [&mut self.resources, &mut self.kinds].into_iter().zip(names.by_class()) {
+            for entry in names.into_iter().map(|name| [group, name, holder].map(String::from)) {
+                if is_held {
+                    entries.insert(entry);
+                } else {
+                    entries.remove(&entry);
+                }
+            }
+        }
+    }
+
+    /// Those of the `wanted` names that others than `holder` have.
+    pub(super) fn taken(&self, group: &str, holder: &str, wanted: &Names) -> Taken {
+        let taken = |entries: &BTreeSet<[String; 3]>, names: Vec<&str>| {
+            let is_taken = |name: &&str| {
+                let from = entries.range([group, name, ""].map(String::from)..);
+                from.take_while(|entry| entry[..2] == [group, name]).any(|[.., other]| other != holder)
+            };
+            names.into_iter().filter(is_taken).map(String::from).collect()
+        };
+        let [resources, kinds] = wanted.by_class();
+        Taken { resources: taken(&self.resources, resources), kinds: taken(&self.kinds, kinds) }
     }
 }
 
@@ -187,10 +232,27 @@ mod tests {
         }
     }
 
+    fn held_by_another(names: &Names) -> Taken {
+        let mut holders = Holders::default();
+        holders.set("a.io", "other", names, true);
+        holders.taken("a.io", "own", names)
+    }
+
+    #[test]
+    fn a_name_is_taken_only_in_its_group_and_until_it_is_released() {
+        let (mut holders, things) = (Holders::default(), names("things", "Thing", &[]));
+        holders.set("a.io", "first", &things, true);
+        let is_taken =
+            |holders: &Holders, group, holder| holders.taken(group, holder, &things).kinds.contains("Thing");
+        assert!(is_taken(&holders, "a.io", "second"));
+        assert!(!is_taken(&holders, "a.io", "first") && !is_taken(&holders, "b.io", "second"));
+        holders.set("a.io", "first", &things, false);
+        assert!(!is_taken(&holders, "a.io", "second"));
+    }
+
     #[test]
     fn accepted_names_are_kept() {
-        let mut taken = Taken::default();
-        taken.add(&names("things", "Thing", &["th"]));
+        let taken = held_by_another(&names("things", "Thing", &["th"]));
         let none = Names::default();
         let check = |wanted: &Names, held: &Names, expect: Option<(&str, &str)>| {
             let (now, conflict) = decide(wanted, held, &taken);
@@ -234,13 +296,12 @@ mod tests {
         let established = establish(accepted);
         assert!(holds(&established, "Established"));
         // Requesting a taken name later does not revoke Established.
-        let mut taken = Taken::default();
-        taken.add(&names("others", "Other", &["ot"]));
+        let taken = held_by_another(&names("others", "Other", &["ot"]));
         let mut greedy = established.clone();
         greedy.set("spec.names.shortNames", json!(["ot"]));
         let greedy = accept(greedy, &taken);
         assert!(holds(&greedy, "Established") && !holds(&greedy, "NamesAccepted"));
-        taken.add(&names("things", "Thing", &[]));
+        let taken = held_by_another(&names("things", "Thing", &[]));
         let refused = accept(definition, &taken);
         let expect =
             [r#""NamesAccepted"="False" "ListKindConflict""#, r#""Established"="False" "NotAccepted""#];

@@ -3,18 +3,29 @@
 use super::names::Names;
 use api::{
     Object,
-    catalog::{Column, GroupVersionKind, Resource, Scaling, SharedByVersions, Subresource, Verbs},
+    catalog::{
+        Column, GroupVersionKind, Resource, Scaling, SharedByVersions, Subresource, Verbs, version_priority,
+    },
     schema::Schema,
 };
 use serde_json::Value;
+use sha2::{Digest, Sha256};
 use std::{cmp::Reverse, sync::Arc};
 
 /// A CRD's resources under its accepted names: the served versions and the storage version, in priority
-/// order.
-pub(super) fn resources(definition: &Object, names: &Names) -> Vec<Arc<Resource>> {
+/// order. The schemas are taken from `compiled`, if given: an earlier state with the same [`schemas_digest`].
+pub(super) fn resources(
+    definition: &Object,
+    names: &Names,
+    compiled: Option<&SharedByVersions>,
+) -> Vec<Arc<Resource>> {
     let versions = definition.list_at("spec.versions");
+    let schemas = match compiled {
+        Some(compiled) => compiled.schemas.clone(),
+        None => versions.iter().filter_map(|version| schema(definition, version)).collect(),
+    };
     let shared = Arc::new(SharedByVersions {
-        schemas: versions.iter().filter_map(|version| schema(definition, version)).collect(),
+        schemas,
         selectable: versions.iter().flat_map(selectable).collect(),
         webhook: webhook(definition),
     });
@@ -24,6 +35,14 @@ pub(super) fn resources(definition: &Object, names: &Names) -> Vec<Arc<Resource>
     made.sort_by_key(|version| Reverse(version_priority(name(version))));
     let made = made.into_iter().map(|version| resource(definition, names, version, storage, &shared));
     made.map(Arc::new).collect()
+}
+
+/// A digest of the names and schemas of a CRD's versions.
+pub(super) fn schemas_digest(definition: &Object) -> [u8; 32] {
+    let versions = definition.list_at("spec.versions").iter();
+    let texts: Vec<_> =
+        versions.map(|version| format!("{}:{}", version["name"], version["schema"])).collect();
+    Sha256::digest(texts.join(",")).into()
 }
 
 fn resource(
@@ -71,23 +90,6 @@ fn resource(
 
 fn name(version: &Value) -> &str {
     version["name"].as_str().unwrap_or_default()
-}
-
-/// Kubernetes' version priority: GA before beta before alpha, newer before older, then all others by name.
-pub(super) fn version_priority(name: &str) -> (u8, u32, u32, Reverse<String>) {
-    let other = || (0, 0, 0, Reverse(name.to_owned()));
-    let Some(rest) = name.strip_prefix('v') else { return other() };
-    let digits = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
-    let Ok(major) = rest[..digits].parse() else { return other() };
-    let (level, minor) = match &rest[digits..] {
-        "" => return (3, major, 0, Reverse(String::new())),
-        text => match (text.strip_prefix("beta"), text.strip_prefix("alpha")) {
-            (Some(minor), _) => (2, minor),
-            (_, Some(minor)) => (1, minor),
-            _ => return other(),
-        },
-    };
-    minor.parse().map_or_else(|_| other(), |minor| (level, major, minor, Reverse(String::new())))
 }
 
 fn selectable(version: &Value) -> Vec<String> {
@@ -187,7 +189,7 @@ mod tests {
             },
         }))
         .unwrap();
-        let made = resources(&definition, &Names::read(&definition, "spec.names"));
+        let made = resources(&definition, &Names::read(&definition, "spec.names"), None);
         let versions: Vec<_> = made.iter().map(|r| (r.version.as_str(), r.is_served())).collect();
         assert_eq!(versions, [("v1", false), ("v1beta2", true), ("v1beta1", true)]);
         assert_eq!(keys::suffix(&made[0], "a", "b"), "a/b");

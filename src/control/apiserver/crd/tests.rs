@@ -55,8 +55,7 @@ async fn the_late_cleanup_of_a_crd_spares_a_later_one_of_the_same_name() {
     server.create(&thing, one_thing()).await.unwrap();
     let (later, revision) = registry::read(&server, &definitions, "", "things.example.com").await.unwrap();
     let earlier = CrdState { uid: "earlier".into(), ..CrdState::read(&later, revision, None) };
-    let shard = server.cache().shard(&definitions).unwrap();
-    let lagging = Controller { server: server.clone(), definitions, shard, known: BTreeMap::new() };
+    let lagging = Controller::new(server.clone()).unwrap();
     lagging.clean_up(&earlier).await.unwrap();
     registry::read(&server, &thing, "", "t").await.unwrap();
     stop.cancel();
@@ -83,4 +82,24 @@ async fn a_deleted_crd_leaves_no_state_behind() {
     assert!(server.cache().others("example.com/").is_empty(), "its objects are deleted");
     stop.cancel();
     task.await.unwrap();
+}
+
+#[test]
+fn only_changed_schemas_are_compiled_again() {
+    let read = |generation: i64, kind: &str, before: Option<&CrdState>| {
+        let schema = json!({"type": "object", "properties": {"size": {"type": kind}}});
+        let names = json!({"plural": "widgets", "kind": "Widget"});
+        let definition = json!({
+            "metadata": {"name": "widgets.example.com", "generation": generation},
+            "spec": {"group": "example.com", "names": names, "versions": [
+                {"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}}]},
+            "status": {"acceptedNames": names, "conditions": [{"type": "Established", "status": "True"}]},
+        });
+        CrdState::read(&Object::try_from(definition).unwrap(), 1, before)
+    };
+    let first = read(1, "integer", None);
+    let unchanged = read(1, "integer", Some(&first));
+    let schema = |known: &CrdState| known.resources[0].schema.clone().unwrap();
+    assert!(Arc::ptr_eq(&schema(&first), &schema(&read(2, "integer", Some(&unchanged)))));
+    assert!(!Arc::ptr_eq(&schema(&first), &schema(&read(2, "string", Some(&unchanged)))));
 }

@@ -21,10 +21,13 @@ const MAX_DRAIN_BYTES: usize = 32 << 20;
 /// The supported content types for objects.
 const TYPES: &[&str] = &["application/json", "application/yaml", protobuf::TYPE];
 
-/// Reads a whole body. An oversized body is drained up to `MAX_DRAIN_BYTES` bytes, because a client that is still
-/// sending would not see the response.
-pub(crate) async fn read(mut body: Body) -> api::Result<Bytes> {
-    let mut bytes = BytesMut::new();
+/// Reads a whole body, for as long as `admit` accepts its size. A refused body is drained up to `MAX_DRAIN_BYTES` bytes,
+/// because a client that is still sending would not see the response.
+pub(crate) async fn read(
+    mut body: Body,
+    mut admit: impl FnMut(usize) -> api::Result<()>,
+) -> api::Result<Bytes> {
+    let mut bytes = Ok(BytesMut::new());
     let mut size = 0;
     while let Some(frame) = body.frame().await {
         let frame =
@@ -32,7 +35,11 @@ pub(crate) async fn read(mut body: Body) -> api::Result<Bytes> {
         let Ok(data) = frame.into_data() else { continue };
         size += data.len();
         if size <= MAX_BODY_BYTES {
-            bytes.extend_from_slice(&data);
+            bytes = bytes.and_then(|mut bytes| {
+                admit(size)?;
+                bytes.extend_from_slice(&data);
+                Ok(bytes)
+            });
         } else if size > MAX_DRAIN_BYTES {
             break;
         }
@@ -40,7 +47,7 @@ pub(crate) async fn read(mut body: Body) -> api::Result<Bytes> {
     if size > MAX_BODY_BYTES {
         Err(Status::too_large(format!("limit is {MAX_BODY_BYTES}")))
     } else {
-        Ok(bytes.freeze())
+        bytes.map(BytesMut::freeze)
     }
 }
 

@@ -20,6 +20,7 @@ use serde_json::{Value, json};
 const MEDIA_TYPES: &[&str] = &["application/json", "application/yaml", protobuf::TYPE];
 /// The media type of JSON.
 pub(crate) const JSON: &str = "application/json";
+pub(crate) const YAML: &str = "application/yaml";
 
 /// The representation of objects in a response: the `as=` parameter of the Accept header.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -138,7 +139,7 @@ pub(crate) fn head(mut response: Response) -> Response {
 pub(crate) fn value(accept: Accept, code: StatusCode, value: &Value) -> Response {
     match accept.format {
         Format::Yaml if let Ok(text) = serde_saphyr::to_string(value) => {
-            raw(code, "application/yaml", text.into_bytes().into())
+            raw(code, YAML, text.into_bytes().into())
         }
         Format::Protobuf if let Some(bytes) = protobuf::write(value) => {
             raw(code, protobuf::TYPE, bytes.into())

@@ -41,6 +41,13 @@ pub(super) fn classify(status: &Status, text: String) -> Failure {
         (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded") => {
             Failure::Final(KvError::NoSpace)
         }
+        (_, "etcdserver: request is too large") => Failure::Final(KvError::TooLarge),
+        // A much larger request is not even read.
+        (Code::ResourceExhausted, message)
+            if message.starts_with("grpc: received message larger than max") =>
+        {
+            Failure::Final(KvError::TooLarge)
+        }
         // The member checks for a leader before it proposes anything.
         (_, "etcdserver: no leader" | "etcdserver: too many requests" | "etcdserver: not ready") => {
             Failure::Refused(text)
@@ -80,6 +87,18 @@ fn never_sent(status: &Status) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_object_that_is_too_large_for_the_store_gets_413() {
+        for (message, expect) in
+            [("etcdserver: request is too large", 413), ("etcdserver: key is not provided", 500)]
+        {
+            let Failure::Final(error) = classify(&Status::invalid_argument(message), String::new()) else {
+                panic!("{message} is retried");
+            };
+            assert_eq!(api::Status::from(error).code(), expect, "{message}");
+        }
+    }
 
     #[test]
     fn only_requests_known_not_to_be_applied_are_retried() {

@@ -207,7 +207,13 @@ impl Kv for Memory {
         let mut kvs: Vec<KeyValue> = if range.count_only {
             Vec::new()
         } else {
-            all.iter().take(limit).map(|kv| (*kv).clone()).collect()
+            let mut bytes = 0;
+            let fits = |kv: &&&KeyValue| {
+                let fits = range.max_bytes == 0 || range.keys_only || bytes < range.max_bytes;
+                bytes += kv.value.len() as u64;
+                fits
+            };
+            all.iter().take(limit).take_while(fits).map(|kv| (*kv).clone()).collect()
         };
         if range.keys_only {
             kvs.iter_mut().for_each(|kv| kv.value.clear());

@@ -9,6 +9,7 @@ pub(super) fn range(range: Range) -> pb::RangeRequest {
         key: range.key.into(),
         range_end: range.end.unwrap_or_default().into(),
         limit: range.limit as i64,
+        max_bytes: range.max_bytes,
         revision: range.revision as i64,
         count_only: range.count_only,
         keys_only: range.keys_only,

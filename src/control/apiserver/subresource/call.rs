@@ -2,10 +2,11 @@
 
 use crate::{
     admission::{Operation, scope::Scope},
-    protocol::{body, request::RequestInfo, respond},
+    budget::Held,
+    protocol::{request::RequestInfo, respond},
     server::Server,
     user::UserInfo,
-    verbs::{Context, create::ensure_namespace, decode, managed_fields},
+    verbs::{self, Context, create::ensure_namespace, decode, managed_fields},
 };
 use api::{GroupVersionKind, Object, Schema, meta::status::Status, patch::managed};
 use axum::{extract::Request, response::Response};
@@ -43,7 +44,7 @@ macro_rules! answers {
         |server, user, info, request| {
             use $crate::subresource::call::{answer, open};
             Box::pin(answer(async move {
-                let (ctx, body) = open(server, user, info, request).await?;
+                let (ctx, body, _held) = open(server, user, info, request).await?;
                 let response = answer($run(&ctx, body)).await;
                 Ok(ctx.with_warnings(response))
             }))
@@ -52,18 +53,19 @@ macro_rules! answers {
 }
 pub(super) use answers;
 
-/// Splits a request into its context and its body.
+/// Splits a request into its context, its body and its part of the budget.
 pub(super) async fn open(
     server: Arc<Server>,
     user: Arc<UserInfo>,
     info: Arc<RequestInfo>,
     request: Request,
-) -> api::Result<(Context, Bytes)> {
+) -> api::Result<(Context, Bytes, Held)> {
     let found = server.catalog().find(&info.group, &info.version, &info.resource).cloned();
     let resource = found.ok_or_else(Status::not_found_path)?;
     let (parts, body) = request.into_parts();
     let ctx = Context::new(server, user, info, resource, parts.headers)?;
-    Ok((ctx, body::read(body).await?))
+    let (body, held) = verbs::admit(&ctx, body).await?;
+    Ok((ctx, body, held))
 }
 
 /// Decodes an object that is posted but not stored, such as a Binding, with its namespace and its manager.

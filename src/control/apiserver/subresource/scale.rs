@@ -115,13 +115,13 @@ struct SetScale<'a> {
 }
 
 impl SetScale<'_> {
-    fn requested_scale(&self, current: &Object) -> api::Result<Object> {
+    async fn requested_scale(&self, current: &Object) -> api::Result<Object> {
         if self.ctx.info.verb != "patch" {
             let wanted = decode::object(self.ctx, &self.bytes)?;
             update::check_name(&wanted, current.name(), &self.ctx.namespace)?;
             return Ok(wanted);
         }
-        patch::Patch::read(self.ctx, &self.bytes)?.apply(to_scale(current, self.paths))
+        patch::Patch::read(self.ctx, &self.bytes)?.apply(to_scale(current, self.paths)).await
     }
 }
 
@@ -136,7 +136,7 @@ impl Change for SetScale<'_> {
         };
         let mut wanted = match &applied {
             Some(new) => Object::try_from(to_scale(new, self.paths))?,
-            None => self.requested_scale(current)?,
+            None => self.requested_scale(current).await?,
         };
         update::check_uid_precondition(&self.scope, &wanted, current)?;
         let version = wanted.resource_version();

@@ -15,6 +15,7 @@ use http::{HeaderMap, HeaderValue, StatusCode, header};
 use serde_json::{Value, json};
 use serve::version::{KUBERNETES, ROLLBACK_ANNOTATION, git_version, minor_of};
 use sha2::{Digest, Sha256};
+use std::collections::HashSet;
 
 /// Answers `/`, `/version`, `/api…` and `/apis…`.
 pub(crate) fn answer(server: &Server, info: &RequestInfo, headers: &HeaderMap) -> api::Result<Response> {
@@ -118,17 +119,18 @@ impl Served<'_> {
 
     /// Groups in order, each once, without the core group.
     fn groups(&self) -> Vec<String> {
-        let mut names: Vec<String> = Vec::new();
-        for (group, _) in self.group_versions() {
-            if !group.is_empty() && !names.iter().any(|n| n == group) {
-                names.push(group.to_string());
-            }
-        }
-        names
+        let mut seen = HashSet::from([""]);
+        let all = self.group_versions().into_iter().map(|(group, _)| group);
+        all.filter(|group| seen.insert(group)).map(String::from).collect()
     }
 
     fn versions(&self, group: &str) -> Vec<&str> {
-        self.group_versions().into_iter().filter(|(g, _)| *g == group).map(|(_, v)| v).collect()
+        let own = self.catalog.of_group(group).filter(|r| r.is_served()).map(|r| r.version.as_str());
+        let aggregated = self.aggregated.iter().filter(|one| one.group == group);
+        let mut seen = HashSet::new();
+        own.chain(aggregated.map(|one| one.version.as_str()))
+            .filter(|version| seen.insert(*version))
+            .collect()
     }
 }
 
@@ -148,7 +150,7 @@ fn group(served: &Served<'_>, name: &str, alone: bool) -> Value {
 
 fn resources(catalog: &Catalog, group: &str, version: &str) -> api::Result<Value> {
     let mut list = Vec::new();
-    for r in catalog.iter().filter(|r| r.group == group && r.version == version && r.is_served()) {
+    for r in catalog.of_group(group).filter(|r| r.version == version && r.is_served()) {
         list.push(resource(r));
         list.extend(r.subresources.iter().map(|sub| subresource(r, sub)));
     }
@@ -256,7 +258,7 @@ fn discovery_group(served: &Served<'_>, group: &str) -> Value {
                 return aggregator::version_discovery(aggregated);
             }
             let of_version =
-                served.catalog.iter().filter(|r| r.group == group && r.version == *version && r.is_served());
+                served.catalog.of_group(group).filter(|r| r.version == *version && r.is_served());
             let resources: Vec<Value> = of_version.map(|r| discovery_resource(r)).collect();
             json!({"version": version, "resources": resources, "freshness": "Current"})
         })

@@ -89,25 +89,10 @@ pub(crate) async fn answer(server: &Server, rest: &[&str], headers: &HeaderMap) 
         // Old clients ask for a protobuf media type that contains `@`. That type is invalid and the same
         // clients cannot parse it in a response, so the response uses the valid one.
         ["v2"] if accept.contains("+protobuf") => {
-            (v2(server, "v2.pb", protobuf_of).await?, api::openapi::PROTOBUF_CONTENT_TYPE)
+            (v2(server, "v2.pb", api::openapi::v2_protobuf).await?, api::openapi::PROTOBUF_CONTENT_TYPE)
         }
-        ["v2"] => (v2(server, "v2", json_of).await?, JSON),
-        ["v3"] => {
-            let aggregated = server.extension::<AggregatedApis>().list();
-            let schemas = aggregated.iter().filter_map(|one| {
-                let path = format!("apis/{}/{}", one.group, one.version);
-                Some((path, json!({"serverRelativeURL": one.schema.as_ref()?})))
-            });
-            let schemas: Vec<(String, Value)> = schemas.collect();
-            if schemas.is_empty() {
-                let make = |catalog: &Catalog| json_of(&api::openapi::v3_index(catalog));
-                (documents.get(&catalog, "v3", Vec::new(), make).await?, INDEX)
-            } else {
-                let mut index = api::openapi::v3_index(&catalog);
-                schemas.into_iter().for_each(|(path, place)| index["paths"][path] = place);
-                (json_of(&index).map(Document::new).ok_or_else(Status::not_found_path)?, INDEX)
-            }
-        }
+        ["v2"] => (v2(server, "v2", api::openapi::v2_json).await?, JSON),
+        ["v3"] => (v3_index(server).await?, INDEX),
         ["v3", path @ ..] => {
             let (group, version) = match path {
                 ["api", version] => ("", *version),
@@ -115,7 +100,8 @@ pub(crate) async fn answer(server: &Server, rest: &[&str], headers: &HeaderMap) 
                 _ => return Err(Status::not_found_path()),
             };
             let (group, version) = (group.to_owned(), version.to_owned());
-            let make = move |catalog: &Catalog| json_of(&api::openapi::v3(catalog, &group, &version)?);
+            let make =
+                move |catalog: &Catalog| api::openapi::v3_json(catalog, &group, &version).map(Bytes::from);
             (documents.get(&catalog, &path.join("/"), Vec::new(), make).await?, JSON)
         }
         _ => return Err(Status::not_found_path()),
@@ -123,21 +109,36 @@ pub(crate) async fn answer(server: &Server, rest: &[&str], headers: &HeaderMap) 
     Ok(conditional(headers, &document, content_type))
 }
 
+/// The v3 index with the entries of extension API servers. The catalog's entries are cached, because their
+/// hashes cover the schema of every CRD.
+async fn v3_index(server: &Server) -> api::Result<Document> {
+    let make = |catalog: &Catalog| json_of(&api::openapi::v3_index(catalog));
+    let own = server.extension::<Documents>().get(&server.catalog(), "v3", Vec::new(), make).await?;
+    let aggregated = server.extension::<AggregatedApis>().list();
+    let schemas = aggregated.iter().filter_map(|one| {
+        let path = format!("apis/{}/{}", one.group, one.version);
+        Some((path, json!({"serverRelativeURL": one.schema.as_ref()?})))
+    });
+    let schemas: Vec<(String, Value)> = schemas.collect();
+    if schemas.is_empty() {
+        return Ok(own);
+    }
+    let mut index: Value = serde_json::from_slice(&own.body).unwrap_or_default();
+    schemas.into_iter().for_each(|(path, place)| index["paths"][path] = place);
+    json_of(&index).map(Document::new).ok_or_else(Status::not_found_path)
+}
+
 /// The v2 document with the parts of all extension API servers, in one encoding.
-async fn v2(server: &Server, name: &str, encode: fn(&Value) -> Option<Bytes>) -> api::Result<Document> {
+async fn v2(
+    server: &Server,
+    name: &str,
+    encode: fn(&Catalog, &[Arc<Part>]) -> Vec<u8>,
+) -> api::Result<Document> {
     let parts: Vec<Arc<Part>> =
         server.extension::<AggregatedApis>().list().into_iter().filter_map(|one| one.part).collect();
     let merged = parts.clone();
-    let make = move |catalog: &Catalog| {
-        let mut document = api::openapi::v2(catalog);
-        merged.iter().for_each(|part| part.add_to(&mut document));
-        encode(&document)
-    };
+    let make = move |catalog: &Catalog| Some(Bytes::from(encode(catalog, &merged)));
     server.extension::<Documents>().get(&server.catalog(), name, parts, make).await
-}
-
-fn protobuf_of(value: &Value) -> Option<Bytes> {
-    Some(api::openapi::protobuf(value).into())
 }
 
 fn json_of(value: &Value) -> Option<Bytes> {

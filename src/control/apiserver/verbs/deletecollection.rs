@@ -2,41 +2,33 @@
 //! recreated in the meantime is skipped, unless the client set preconditions.
 
 use super::{context::Context, delete, list, select::Selection};
-use crate::{admission::scope::Scope, server::Preconditions, watchcache::Entry};
+use crate::{admission::scope::Scope, budget, server::Preconditions, watchcache::Entry};
 use api::meta::status::Reason;
 use axum::response::Response;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::sync::Arc;
 
-/// Maximum number of concurrent deletions.
-const MAX_CONCURRENCY: usize = 16;
-
 pub(super) async fn deletecollection(ctx: &Context, bytes: Bytes) -> api::Result<Response> {
     let options = delete::Options::read(ctx, &bytes)?;
     let found = list::select(ctx, &Selection::read(ctx)?).await?;
     let mut scope = Scope { dry_run: options.dry_run, ..ctx.scope() };
     scope.options.is_collection = true;
+    let concurrency = budget::concurrency(found.entries.iter().map(|entry| entry.len()));
     stream::iter(found.entries.clone())
-        .map(|entry| delete_one(ctx, scope, entry, options.clone()))
-        .buffer_unordered(MAX_CONCURRENCY)
+        .map(|entry| delete_one(scope, entry, options.clone()))
+        .buffer_unordered(concurrency)
         .try_collect::<Vec<()>>()
         .await?;
     list::respond(ctx, found)
 }
 
-async fn delete_one(
-    ctx: &Context,
-    scope: Scope<'_>,
-    entry: Arc<Entry>,
-    mut options: delete::Options,
-) -> api::Result<()> {
-    let object = entry.object();
+async fn delete_one(scope: Scope<'_>, entry: Arc<Entry>, mut options: delete::Options) -> api::Result<()> {
+    let (namespace, name) = entry.key.split_once('/').unwrap_or(("", &entry.key));
     let free = options.preconditions == Preconditions::default();
     options.preconditions.uid.get_or_insert_with(|| entry.uid.to_string());
-    let namespace = if ctx.stored.namespaced { object.namespace() } else { "" };
     let scope = Scope { namespace, ..scope };
-    match delete::remove(&scope, object.name(), &options).await {
+    match delete::remove(&scope, name, &options).await {
         Err(status) if status.reason() == Reason::NotFound => Ok(()),
         Err(status) if free && status.reason() == Reason::Conflict => Ok(()),
         other => other.map(drop),

@@ -12,8 +12,8 @@ use crate::{
     blocking, computed, conversion,
     protocol::respond::Shape,
     registry,
-    store::{KeyValue, KvError, Range, keys, prefix_end},
-    watchcache::Entry,
+    store::{KeyValue, KvError, Range, keys},
+    watchcache::{Entry, Head},
 };
 use api::meta::status::Status;
 use axum::response::Response;
@@ -21,6 +21,12 @@ use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::sync::Arc;
+
+/// The factor by which the search for a first page grows while the selectors match too few objects.
+const SEARCH_GROWTH: usize = 8;
+/// A page of metadata ends once its objects have this many bytes. Annotations can make it large, and its readers, such as
+/// the garbage collector, parse it whole.
+const METADATA_PAGE_BYTES: usize = 16 << 20;
 
 /// The result of a list, before it is encoded.
 pub(super) struct List {
@@ -157,20 +163,40 @@ fn encode_token(revision: i64, start: &str) -> String {
     BASE64_URL_SAFE_NO_PAD.encode(serde_json::to_vec(&token).unwrap_or_default())
 }
 
+/// Whether a page with this number and these bytes of objects is full.
+fn is_full(ctx: &Context, limit: usize, count: usize, bytes: usize) -> bool {
+    limit > 0
+        && (count >= limit || (bytes >= METADATA_PAGE_BYTES && matches!(ctx.accept.shape, Shape::Partial(_))))
+}
+
 async fn cached(ctx: &Context, selection: &Selection, limit: usize) -> api::Result<List> {
-    let (mut entries, revision) =
-        ctx.cache().list_on_node(&ctx.stored, &ctx.namespace, selection.node(&ctx.stored));
-    if check_damaged(ctx) > 0 {
-        return from_store(ctx, selection, limit, 0, String::new()).await;
-    }
     let all = selection.is_everything();
-    if !all {
-        entries = selection.filter(ctx, entries).await?;
-    }
+    // One object beyond the limit shows that there is a next page.
+    let mut count = if limit == 0 { usize::MAX } else { limit.saturating_add(1) };
+    let Head { mut entries, revision, left } = loop {
+        // Each round starts at the first object, so that the page has one revision.
+        let mut head = ctx.cache().head(&ctx.stored, &ctx.namespace, selection.lookup(ctx), count);
+        if check_damaged(ctx) > 0 {
+            return from_store(ctx, selection, limit, 0, String::new()).await;
+        }
+        if !all {
+            head.entries = selection.filter(ctx, head.entries).await?;
+        }
+        if head.left == 0 || head.entries.len() > limit {
+            break head;
+        }
+        count = count.saturating_mul(SEARCH_GROWTH);
+    };
     let mut next = None;
-    if limit > 0 && entries.len() > limit {
-        let remaining = all.then_some((entries.len() - limit) as u64);
-        entries.truncate(limit);
+    let mut bytes = 0;
+    let end = entries.iter().enumerate().position(|(count, entry)| {
+        let is_beyond = is_full(ctx, limit, count, bytes);
+        bytes += entry.len();
+        is_beyond
+    });
+    if let Some(end) = end {
+        let remaining = all.then_some((entries.len() + left - end) as u64);
+        entries.truncate(end);
         let prefix = keys::namespace_prefix(&ctx.stored, &ctx.namespace).len();
         let start = entries.last().map(|entry| format!("{}\0", &entry.key[prefix..])).unwrap_or_default();
         next = Some(NextPage { token: encode_token(revision as i64, &start), remaining });
@@ -191,14 +217,12 @@ async fn from_store(
     let first = keys::root(ctx.server.config(), &ctx.stored);
     let prefix = first.clone() + &keys::namespace_prefix(&ctx.stored, &ctx.namespace);
     let continued = !start.is_empty();
-    let mut range = Range {
-        key: format!("{prefix}{start}"),
-        end: Some(prefix_end(&prefix)),
-        limit: if limit == 0 { 1000 } else { limit as u64 },
-        revision,
-        ..Range::default()
-    };
+    let mut range = Range { key: format!("{prefix}{start}"), revision, ..Range::page(&prefix) };
+    if limit > 0 {
+        range.limit = range.limit.min(limit as u64);
+    }
     let mut entries = Vec::new();
+    let mut bytes = 0;
     loop {
         let page = ctx.server.kv_of(&ctx.stored).range(range.clone()).await;
         let page = page.map_err(|e| read_error(ctx, e, &range, continued.then_some(&*start)))?;
@@ -221,16 +245,18 @@ async fn from_store(
             left -= 1;
             range.key = format!("{first}{}\0", entry.key);
             if selection.matches(&entry) {
+                bytes += entry.len();
                 entries.push(entry);
             }
-            if limit > 0 && entries.len() == limit {
+            if is_full(ctx, limit, entries.len(), bytes) {
                 break;
             }
         }
-        let full = limit > 0 && entries.len() >= limit;
+        let full = is_full(ctx, limit, entries.len(), bytes);
         if full && (page.more || left > 0) {
             let start = range.key[prefix.len()..].to_string();
-            let remaining = selection.is_everything().then(|| page.count.saturating_sub(seen as u64));
+            let remaining =
+                selection.is_everything().then(|| page.count.saturating_sub((seen - left) as u64));
             let next = Some(NextPage { token: encode_token(range.revision as i64, &start), remaining });
             return Ok(List { entries, revision: range.revision, next });
         }
@@ -238,6 +264,8 @@ async fn from_store(
             return Ok(List { entries, revision: range.revision, next: None });
         }
         range.key = page.kvs.last().map_or(range.key, |last| format!("{}\0", last.key));
+        // A selector may skip many keys, and each request costs a count of those that remain.
+        range.limit = Range::PAGE_KEYS.min(2 * range.limit);
     }
 }
 

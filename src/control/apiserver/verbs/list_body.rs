@@ -1,12 +1,12 @@
-//! Encodes the response to a list. JSON and protobuf are streamed from the cached objects in chunks, so that a
-//! long list needs little memory and takes turns with other requests.
+//! Encodes the response to a list. It is streamed from the cached objects in chunks, so that a long list
+//! needs little memory and takes turns with other requests.
 
 use super::{context::Context, encode};
 use crate::{
     blocking,
     protocol::{
         respond::{self, Format, Shape},
-        table,
+        stalled, table,
     },
     watchcache::Entry,
 };
@@ -39,37 +39,74 @@ pub(super) fn entries(ctx: &Context, entries: Vec<Arc<Entry>>, metadata: Value) 
         _ if let Some(encoder) = encode::encoder(ctx) => {
             blocking::run(is_long, || binary(ctx.detached(), encoder, entries, &metadata))
         }
-        _ => blocking::run(is_long, || {
-            let converted = entries.iter().map(|entry| ctx.to_requested_version(entry.parse()));
-            objects(ctx, converted.collect::<api::Result<_>>()?, metadata)
-        }),
+        _ => rendered(ctx, entries, metadata),
     }
 }
 
 /// Responds with objects that are in the requested version.
 pub(super) fn objects(ctx: &Context, objects: Vec<Object>, metadata: Value) -> api::Result<Response> {
-    let shown = match ctx.accept.shape {
-        Shape::Table(version) => {
-            let objects: Vec<Arc<Object>> = objects.into_iter().map(Arc::new).collect();
-            table::render(&ctx.resource, &ctx.info.query, &objects, version, metadata)?
-        }
-        shape => {
-            let items: Vec<Value> = objects
-                .into_iter()
-                .map(|mut object| match shape {
-                    Shape::Partial(version) => respond::partial(&object, version),
-                    _ if ctx.resource.custom => object.into_value(),
-                    _ => {
-                        object.0.retain(|field, _| !matches!(field.as_str(), "kind" | "apiVersion"));
-                        object.into_value()
-                    }
-                })
-                .collect();
-            let (version, kind) = respond::list_type(shape, &ctx.resource);
-            json!({"kind": kind, "apiVersion": version, "metadata": metadata, "items": items})
-        }
+    let (mut list, field) = empty(ctx, metadata)?;
+    list[field] = objects.into_iter().map(renderer(ctx)?).collect();
+    Ok(respond::value(ctx.accept, StatusCode::OK, &list))
+}
+
+/// A list or table without objects, and the field for them.
+fn empty(ctx: &Context, metadata: Value) -> api::Result<(Value, &'static str)> {
+    if let Shape::Table(version) = ctx.accept.shape {
+        return Ok((table::render(&ctx.resource, &ctx.info.query, &[], version, metadata)?, "rows"));
+    }
+    let (version, kind) = respond::list_type(ctx.accept.shape, &ctx.resource);
+    Ok((json!({"kind": kind, "apiVersion": version, "metadata": metadata, "items": []}), "items"))
+}
+
+/// The function that turns an object into an item or a row.
+fn renderer(ctx: &Context) -> api::Result<impl Fn(Object) -> Value + use<>> {
+    let shape = ctx.accept.shape;
+    let resource = ctx.resource.clone();
+    let rows = match shape {
+        Shape::Table(version) => Some(table::Rows::new(&ctx.info.query, version)?),
+        _ => None,
     };
-    Ok(respond::value(ctx.accept, StatusCode::OK, &shown))
+    Ok(move |mut object: Object| match shape {
+        _ if let Some(rows) = &rows => rows.row(&resource, &object),
+        Shape::Partial(version) => respond::partial(&object, version),
+        _ if resource.custom => object.into_value(),
+        _ => {
+            object.0.retain(|field, _| !matches!(field.as_str(), "kind" | "apiVersion"));
+            object.into_value()
+        }
+    })
+}
+
+/// Responds with entries that must be parsed. Each is parsed, rendered and dropped before the next.
+fn rendered(ctx: &Context, entries: Vec<Arc<Entry>>, metadata: Value) -> api::Result<Response> {
+    let render = renderer(ctx)?;
+    let own = ctx.detached();
+    let item = move |entry: &Entry| own.to_requested_version(entry.parse()).map(&render);
+    let (mut list, field) = empty(ctx, metadata)?;
+    // Protobuf needs its length first. This is only a list of metadata.
+    if entries.is_empty() || ctx.accept.format == Format::Protobuf {
+        let items = || entries.iter().map(|entry| item(entry)).collect::<api::Result<_>>();
+        list[field] = blocking::run(entries.len() > MAX_INLINE_OBJECTS, items)?;
+        return Ok(respond::value(ctx.accept, StatusCode::OK, &list));
+    }
+    list.as_object_mut().and_then(|fields| fields.remove(field));
+    if ctx.accept.format == Format::Yaml {
+        let opening = format!("{}{field}:\n", yaml(&list)?);
+        return Ok(streamed(respond::YAML, opening.into(), entries, b"", move |entry, out| {
+            yaml(&json!([item(entry)?])).map(|text| out.put_slice(text.as_bytes()))
+        }));
+    }
+    let mut opening = list.to_string();
+    opening.pop();
+    Ok(json_items(format!(r#"{opening},"{field}":["#), entries, move |entry, out| {
+        serde_json::to_writer(out.writer(), &item(entry)?)
+            .map_err(|error| Status::internal(error.to_string()))
+    }))
+}
+
+fn yaml(value: &Value) -> api::Result<String> {
+    serde_saphyr::to_string(value).map_err(|error| Status::internal(format!("cannot encode YAML: {error}")))
 }
 
 fn json(
@@ -81,11 +118,22 @@ fn json(
     let (version, kind) = respond::list_type(ctx.accept.shape, &ctx.resource);
     let (version, kind) = (Value::from(version), Value::from(kind));
     let opening = format!(r#"{{"kind":{kind},"apiVersion":{version},"metadata":{metadata},"items":["#);
+    json_items(opening, entries, move |entry, out| {
+        write(entry, out);
+        Ok(())
+    })
+}
+
+/// A JSON object whose `opening` ends with the beginning of its last field, the list of the entries.
+fn json_items(
+    opening: String,
+    entries: Vec<Arc<Entry>>,
+    write: impl Fn(&Entry, &mut BytesMut) -> api::Result<()> + Send + 'static,
+) -> Response {
     let mut separator = "";
     streamed(respond::JSON, opening.into(), entries, b"]}\n", move |entry, out| {
         out.put_slice(std::mem::replace(&mut separator, ",").as_bytes());
-        write(entry, out);
-        Ok(())
+        write(entry, out)
     })
 }
 
@@ -111,6 +159,7 @@ fn streamed(
     closing: &'static [u8],
     write: impl FnMut(&Entry, &mut BytesMut) -> api::Result<()> + Send + 'static,
 ) -> Response {
+    let is_long = entries.iter().map(|entry| entry.len()).sum::<usize>() > CHUNK_BYTES;
     let start = Some((opening, entries.into_iter().peekable(), write));
     let chunks = stream::try_unfold(start, move |state| async move {
         let Some((opening, mut entries, mut write)) = state else { return Ok::<_, Status>(None) };
@@ -120,9 +169,12 @@ fn streamed(
         let mut chunk = BytesMut::with_capacity(CHUNK_BYTES);
         chunk.put_slice(&opening);
         // Stay within the chunk's capacity: growing it would copy it into a buffer twice as large.
+        // The bytes that were read count too, because a table's rows are much shorter than its objects.
+        let mut read = 0;
         while let Some(entry) =
-            entries.next_if(|next| chunk.is_empty() || chunk.len() + next.len() < CHUNK_BYTES)
+            entries.next_if(|next| chunk.is_empty() || chunk.len().max(read) + next.len() < CHUNK_BYTES)
         {
+            read += entry.len();
             write(&entry, &mut chunk)?;
         }
         let is_last = entries.peek().is_none();
@@ -132,6 +184,6 @@ fn streamed(
         Ok(Some((chunk.freeze(), (!is_last).then_some((Vec::new(), entries, write)))))
     });
     let mut response = respond::raw(StatusCode::OK, content_type, Bytes::new());
-    *response.body_mut() = Body::from_stream(chunks);
+    *response.body_mut() = if is_long { stalled::bounded(chunks, None) } else { Body::from_stream(chunks) };
     response
 }

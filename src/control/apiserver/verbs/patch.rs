@@ -22,7 +22,7 @@ use api::{
         field::{FieldError, Path},
         status::{Reason, Status},
     },
-    patch::managed,
+    patch::{json::Patching, managed},
 };
 use axum::response::Response;
 use bytes::Bytes;
@@ -31,6 +31,8 @@ use serde_json::Value;
 
 /// Maximum bytes of a patch that an error quotes.
 const MAX_QUOTED_BYTES: usize = 1024;
+/// One operation may move all items of a list.
+const OPERATIONS_PER_SLICE: usize = 100;
 const JSON: &str = "application/json-patch+json";
 const MERGE: &str = "application/merge-patch+json";
 const STRATEGIC: &str = "application/strategic-merge-patch+json";
@@ -81,9 +83,9 @@ impl<'a> Patch<'a> {
         Ok(Self { ctx, kind, patch, duplicates: Duplicates::Patch(duplicates) })
     }
 
-    fn patched(&self, current: Value) -> api::Result<Value> {
+    async fn patched(&self, current: Value) -> api::Result<Value> {
         match self.kind {
-            JSON => api::patch::json(current, &self.patch),
+            JSON => json_patched(current, &self.patch).await,
             STRATEGIC => api::patch::strategic(current, &self.patch, decode::schema(self.ctx).as_deref()),
             _ => api::patch::merge(current, &self.patch),
         }
@@ -103,10 +105,10 @@ impl<'a> Patch<'a> {
     }
 
     /// Applies the patch and checks that the result is still the object that the request names.
-    pub(crate) fn apply(&self, current: Value) -> api::Result<Object> {
+    pub(crate) async fn apply(&self, current: Value) -> api::Result<Object> {
         let ctx = self.ctx;
         let kept = self.ignores_type().then(|| TYPE_FIELDS.map(|field| (field, current[field].clone())));
-        let mut after = Object::try_from(self.patched(current)?)?;
+        let mut after = Object::try_from(self.patched(current).await?)?;
         for (field, value) in kept.into_iter().flatten() {
             if after.get(field).is_some_and(Value::is_string) {
                 after.set(field, value);
@@ -135,12 +137,21 @@ impl<'a> Patch<'a> {
     }
 }
 
+/// Applies a JSON patch in slices. Between them, a request ends if its client has left or its time is over.
+async fn json_patched(current: Value, patch: &Value) -> api::Result<Value> {
+    let mut patching = Patching::new(current, patch)?;
+    while patching.advance(OPERATIONS_PER_SLICE)? {
+        tokio::task::yield_now().await;
+    }
+    patching.finish()
+}
+
 impl Change for Patch<'_> {
     async fn plan(&self, current: &Object) -> api::Result<Plan> {
         let ctx = self.ctx;
         let mut before = ctx.to_requested_version(current.clone())?;
         let spec = if self.leaves_spec() { before.0.remove("spec") } else { None };
-        let mut after = self.apply(before.into_value())?;
+        let mut after = self.apply(before.into_value()).await?;
         after.0.extend(spec.map(|spec| ("spec".into(), spec)));
         let mut new = ctx.to_storage_version(after)?;
         let scope = ctx.scope();
@@ -298,5 +309,24 @@ impl Change for Apply<'_> {
         let scope = Scope { manager: None, ..ctx.scope() };
         ensure_namespace(&scope, &mut new)?;
         update::replace(&scope, new, current).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt;
+    use serde_json::json;
+
+    #[tokio::test]
+    async fn a_long_json_patch_can_be_given_up() {
+        let inserts = |count| json!(vec![json!({"op": "add", "path": "/0", "value": 1}); count]);
+        let (short, long) = (inserts(OPERATIONS_PER_SLICE), inserts(OPERATIONS_PER_SLICE * 2 + 1));
+        assert!(json_patched(json!([]), &short).now_or_never().is_some());
+        assert!(json_patched(json!([]), &long).now_or_never().is_none());
+        assert_eq!(
+            json_patched(json!([]), &long).await.unwrap(),
+            json!(vec![1; OPERATIONS_PER_SLICE * 2 + 1])
+        );
     }
 }

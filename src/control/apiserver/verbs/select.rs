@@ -4,12 +4,12 @@ use super::context::Context;
 use crate::{
     blocking, conversion,
     named_secrets::{self, Keys},
-    watchcache::Entry,
+    watchcache::{Entry, Lookup},
 };
 use api::{
     catalog::Resource,
     meta::{
-        selector::{FieldSelector, LabelSelector},
+        selector::{FieldSelector, LabelSelector, Operator, Requirement},
         status::Status,
     },
 };
@@ -17,14 +17,27 @@ use std::sync::Arc;
 
 /// Number of objects above which filtering may take several milliseconds.
 const MAX_INLINE_OBJECTS: usize = 10_000;
+/// Number of labels among which an index is chosen.
+const MAX_REQUIRED_LABELS: usize = 8;
 
 /// A label and a field selector.
 #[derive(Clone, Debug)]
 pub(super) struct Selection {
     labels: LabelSelector,
     fields: FieldSelector,
+    /// Labels that every selected object has in the cache.
+    pub(super) required_labels: Vec<(String, String)>,
     /// The only objects that the user may see, if that is limited.
     pub(super) visible: Option<Keys>,
+}
+
+fn required_label(requirement: &Requirement) -> Option<(String, String)> {
+    match (requirement.operator, &requirement.values[..]) {
+        (Operator::Equals | Operator::DoubleEquals | Operator::In, [value]) => {
+            Some((requirement.key.clone(), value.clone()))
+        }
+        _ => None,
+    }
 }
 
 impl Selection {
@@ -47,7 +60,12 @@ impl Selection {
                 }
             }
         }
-        Ok(Selection { labels, fields, visible: named_secrets::visible(&ctx.server, &ctx.user, &ctx.stored) })
+        // A conversion webhook may change labels.
+        let requirements = if ctx.resource.webhook().is_some() { &[] } else { labels.requirements() };
+        let required_labels =
+            requirements.iter().filter_map(required_label).take(MAX_REQUIRED_LABELS).collect();
+        let visible = named_secrets::visible(&ctx.server, &ctx.user, &ctx.stored);
+        Ok(Selection { labels, fields, required_labels, visible })
     }
 
     pub(super) fn is_everything(&self) -> bool {
@@ -62,9 +80,14 @@ impl Selection {
         fields.iter().find_map(|field| Some((*field, self.fields.required(field)?)))
     }
 
-    /// The node whose objects are selected, if there is one.
-    pub(super) fn node(&self, resource: &Resource) -> Option<&str> {
-        self.fields.required("spec.nodeName").filter(|node| !node.is_empty() && !resource.custom)
+    /// The way to find the selected objects without a scan, if there is one.
+    pub(super) fn lookup(&self, ctx: &Context) -> Option<Lookup<'_>> {
+        let has_one_of_a_name = !ctx.stored.namespaced || !ctx.namespace.is_empty();
+        let name = self.fields.required("metadata.name").filter(|_| has_one_of_a_name);
+        let node =
+            self.fields.required("spec.nodeName").filter(|node| !node.is_empty() && !ctx.stored.custom);
+        let labels = (!self.required_labels.is_empty()).then_some(Lookup::Labels(&self.required_labels));
+        name.map(Lookup::Name).or(node.map(Lookup::Node)).or(labels)
     }
 
     /// Filters cached objects. With a conversion webhook, the selectors apply to the requested version.

@@ -9,20 +9,22 @@ mod visibility;
 
 use super::{context::Context, list, options::ListOptions};
 use crate::{
-    protocol::respond::{self, Format},
+    protocol::{
+        respond::{self, Format},
+        stalled,
+    },
     tunnel::{forward::grace_period_over, websocket},
     watchcache::{Cursor, Entry, Event, EventType, TooOld, WatchCache},
 };
 use api::{codec::protobuf, meta::status::Status};
 use axum::{
-    body::Body,
     extract::ws::{Message, Utf8Bytes, WebSocketUpgrade},
     response::Response,
 };
 use bytes::{Bytes, BytesMut};
 use futures::{future::OptionFuture, stream};
 use http::StatusCode;
-use std::{collections::VecDeque, convert::Infallible, pin::Pin, sync::Arc, time::Duration};
+use std::{collections::VecDeque, pin::Pin, sync::Arc, time::Duration};
 use tokio::time::{Instant, Sleep};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use view::{PendingEvent, View};
@@ -36,8 +38,6 @@ const CHUNK_BYTES: usize = 64 << 10;
 const MAX_TIMEOUT_SECONDS: u64 = 365 * 24 * 3600;
 /// Interval between bookmarks, for watchers that allow them.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(30);
-/// The time that a WebSocket client has after the timeout to read the last events.
-const READ_GRACE: Duration = Duration::from_secs(10);
 /// Size in bytes of the length that precedes a protobuf event in a body.
 const LENGTH_BYTES: usize = 4;
 
@@ -55,17 +55,18 @@ pub(super) async fn watch(ctx: &Context, socket: Option<Box<WebSocketUpgrade>>) 
     if let Some(socket) = socket {
         return Ok(over_websocket(*socket, watcher));
     }
+    let end_at = watcher.end_at;
     let chunks = stream::unfold(watcher, |mut watcher| async move {
-        watcher.next_chunk().await.map(|chunk| (Ok::<Bytes, Infallible>(chunk), watcher))
+        watcher.next_chunk().await.map(|chunk| (Ok(chunk), watcher))
     });
     let mut response = respond::raw(StatusCode::OK, content_type, Bytes::new());
-    *response.body_mut() = Body::from_stream(chunks);
+    *response.body_mut() = stalled::bounded(chunks, Some(end_at));
     Ok(response)
 }
 
 fn over_websocket(socket: WebSocketUpgrade, watcher: Box<Watcher>) -> Response {
     // A client that does not read would otherwise hold its watch for ever.
-    let (end_at, stop) = (watcher.end_at + READ_GRACE, watcher.stop.clone());
+    let (end_at, stop) = (watcher.end_at + stalled::READ_GRACE, watcher.stop.clone());
     let limit = async move {
         let _ = tokio::time::timeout_at(end_at, grace_period_over(stop)).await;
     };
@@ -126,7 +127,7 @@ impl Watcher {
         let mut ended = false;
         let mut state = None;
         let (mut cursor, reported) = if wants_state {
-            let (entries, version, cursor) = shard.snapshot(&view.prefix, view.selection.node(&ctx.stored));
+            let (entries, version, cursor) = shard.snapshot(&view.prefix, view.selection.lookup(ctx));
             let encrypted = list::check_damaged(ctx);
             if initial == Some(true) && encrypted > 0 {
                 let kind = ctx.stored.group_resource();
@@ -156,8 +157,9 @@ impl Watcher {
                 }
             }
         };
-        if let Some((field, value)) = view.selection.indexed_field(&ctx.stored) {
-            cursor.narrow(field, value);
+        match view.selection.indexed_field(&ctx.stored) {
+            Some((field, value)) => cursor.narrow(field, value),
+            None => cursor.narrow_to_labels(&view.prefix, &view.selection.required_labels),
         }
         let stop = ctx.server.draining().child_token();
         let end_at = Instant::now() + timeout(ctx, options.timeout_seconds);

@@ -10,6 +10,7 @@ use super::{
 };
 use crate::{
     pod_addresses,
+    references::References,
     store::{Form, KeyValue},
 };
 use api::{
@@ -53,11 +54,19 @@ pub(crate) struct Entry {
     /// The object in other versions, if the resource has a conversion webhook.
     versions: Option<Box<ConvertedVersions<Arc<Entry>>>>,
     message: Message,
-    /// The result of [`pod_addresses::reduce`], which all nodes share. A thin pointer keeps other entries small.
-    reduced: OnceLock<Box<Box<str>>>,
+    /// A pointer keeps the entries of other kinds small.
+    of_pod: OnceLock<Box<OfPod>>,
     parsed: RwLock<Parsed>,
     /// Whether the parsed form was used since the last sweep.
     used: AtomicBool,
+}
+
+/// The parts of a pod that nodes need, each computed on first use.
+#[derive(Debug, Default)]
+struct OfPod {
+    /// The result of [`pod_addresses::reduce`], which all nodes share.
+    reduced: OnceLock<Box<str>>,
+    references: OnceLock<Arc<References>>,
 }
 
 /// The parsed form of an entry. It takes about ten times the memory of the JSON, and no size limit of the
@@ -129,7 +138,7 @@ impl Entry {
             damaged: false,
             versions: None,
             message: Message::default(),
-            reduced: OnceLock::new(),
+            of_pod: OnceLock::new(),
             parsed: RwLock::default(),
             used: AtomicBool::new(false),
         }
@@ -160,6 +169,20 @@ impl Entry {
         self.labels.iter().map(|(key, value)| (key.to_owned(), value.into())).collect()
     }
 
+    /// The keys and values of its labels, sorted by key.
+    pub(super) fn label_pairs(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.labels.iter()
+    }
+
+    fn of_pod(&self) -> &OfPod {
+        self.of_pod.get_or_init(Box::default)
+    }
+
+    /// The objects that a pod refers to.
+    pub(crate) fn references(&self) -> Arc<References> {
+        self.of_pod().references.get_or_init(|| Arc::new(References::of(&self.parse()))).clone()
+    }
+
     /// The value of a selectable field; empty for any other field.
     pub(crate) fn field(&self, name: &str) -> &str {
         self.fields.get(name).unwrap_or_default()
@@ -168,6 +191,11 @@ impl Entry {
     /// Whether the stored value is not a readable object. A read from the store returns the reason.
     pub(crate) fn is_damaged(&self) -> bool {
         self.damaged
+    }
+
+    /// Whether the JSON is the stored value, which no schema has changed.
+    pub(super) fn is_as_stored(&self) -> bool {
+        self.stored.is_none()
     }
 
     /// Whether the entry is damaged only because its value could not be decrypted.
@@ -290,7 +318,7 @@ impl Entry {
     }
 
     fn reduced(&self) -> &str {
-        self.reduced.get_or_init(|| Box::new(pod_addresses::reduce(&self.to_bytes())))
+        self.of_pod().reduced.get_or_init(|| pod_addresses::reduce(&self.to_bytes()))
     }
 
     /// Like [`Entry::write_item`], with only the fields of [`pod_addresses`].
@@ -320,7 +348,7 @@ impl Entry {
             damaged: self.damaged,
             versions: None,
             message: Message::default(),
-            reduced: OnceLock::new(),
+            of_pod: OnceLock::new(),
             parsed: RwLock::new(Parsed::Past),
             used: AtomicBool::new(false),
         }

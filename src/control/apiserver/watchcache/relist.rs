@@ -6,13 +6,10 @@
 use super::{Shard, Topology, WatchCache, shard::Listed};
 use crate::{
     blocking,
-    store::{KeyValue, KvError, KvResult, Range, prefix_end},
+    store::{KeyValue, KvError, KvResult, Range},
 };
 use platform::hash::HashMap;
 use tokio_util::task::AbortOnDropHandle;
-
-/// Keys per request.
-const PAGE_SIZE: u64 = 1000;
 
 /// The listed objects in key order, by the prefix of their resource.
 type Lists = HashMap<String, Vec<Listed>>;
@@ -20,8 +17,7 @@ type Lists = HashMap<String, Vec<Listed>>;
 impl WatchCache {
     /// Lists the store, and returns the revision of the list.
     pub(super) async fn relist(&self) -> KvResult<u64> {
-        let end = Some(prefix_end(&self.root));
-        let range = Range { key: self.root.clone(), end, limit: PAGE_SIZE, ..Range::default() };
+        let range = Range::page(&self.root);
         let mut page = self.kv.range(range.clone()).await?;
         let (revision, mut lists, mut rest) = (page.revision, Lists::default(), Vec::new());
         loop {
@@ -91,7 +87,7 @@ mod tests {
         let key = |number: u64| format!("/registry/configmaps/a/{number:04}");
         // A stored object may have empty maps.
         let old = r#"{"kind":"ConfigMap","apiVersion":"v1","metadata":{"name":"n"},"data":{}}"#;
-        for key in (0..=2 * PAGE_SIZE).map(key).chain(["/registry/other/x".to_owned()]) {
+        for key in (0..=2 * Range::PAGE_KEYS).map(key).chain(["/registry/other/x".to_owned()]) {
             change(Op::Put { key, value: old.into(), lease: 0 }).await;
         }
         let catalog = Catalog::builtin();
@@ -99,12 +95,12 @@ mod tests {
         let cache = WatchCache::new(kv.clone(), "/registry", &catalog);
         let first = cache.relist().await.unwrap();
         let (listed, _) = cache.list(maps, "a");
-        assert_eq!((listed.len() as u64, cache.others("other/").len()), (2 * PAGE_SIZE + 1, 1));
+        assert_eq!((listed.len() as u64, cache.others("other/").len()), (2 * Range::PAGE_KEYS + 1, 1));
         assert!(listed.iter().all(|entry| entry.parse().get("data").is_none()));
 
         let mut watch = cache.shard(maps).unwrap().since(first).unwrap();
-        change(Op::Put { key: key(2 * PAGE_SIZE), value: old.into(), lease: 0 }).await;
-        change(Op::Delete { key: key(PAGE_SIZE) }).await;
+        change(Op::Put { key: key(2 * Range::PAGE_KEYS), value: old.into(), lease: 0 }).await;
+        change(Op::Delete { key: key(Range::PAGE_KEYS) }).await;
         let second = cache.relist().await.unwrap();
         assert!(watch.read(9).is_err());
         let revision = |name| cache.get(maps, "a", name).map(|entry| entry.revision);

@@ -1,8 +1,10 @@
 //! One resource in the cache: its objects, and a window of its latest changes that watches read from.
 
+mod adapted;
 mod cursor;
+mod head;
+mod indexes;
 mod listed;
-mod nodes;
 
 use super::{
     entry::{Entry, Event},
@@ -18,16 +20,19 @@ use std::{
 
 pub(crate) use cursor::Cursor;
 use cursor::Triggers;
+use indexes::Indexes;
+pub(crate) use indexes::Lookup;
 pub(super) use listed::Listed;
-use nodes::ByNode;
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::watch;
 
 /// Maximum number of changes in the window.
 const MAX_EVENTS: usize = 10_000;
-/// Maximum bytes of objects in the window. The last [`MIN_EVENTS`] changes are kept regardless.
+/// Maximum bytes of objects in the window.
 const MAX_BYTES: usize = 16 << 20;
-const MIN_EVENTS: usize = 256;
+/// This many changes may take up to [`MAX_BURST_BYTES`], so that a burst of large writes does not end every watch.
+const BURST_EVENTS: usize = 256;
+const MAX_BURST_BYTES: usize = 64 << 20;
 /// Age at which changes leave the window, as they leave the store's history by default.
 pub(super) const MAX_EVENT_AGE: Duration = Duration::from_secs(5 * 60);
 /// Up to this many bytes of changes stay in the window regardless of their age. Clients of a rarely changed
@@ -37,6 +42,15 @@ pub(super) const QUIET_BYTES: usize = 256 << 10;
 /// The requested revision is older than the window. Holds the revision at which the window starts.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct TooOld(pub(crate) u64);
+
+/// The beginning of a list.
+#[derive(Default)]
+pub(crate) struct Head {
+    pub(crate) entries: Vec<Arc<Entry>>,
+    pub(crate) revision: u64,
+    /// Number of readable objects after `entries`; after a lookup, 1 if there are any.
+    pub(crate) left: usize,
+}
 
 /// The cached objects and recent changes of one resource.
 pub(crate) struct Shard {
@@ -49,7 +63,7 @@ struct State {
     resource: Arc<Resource>,
     selectables: Selectables,
     entries: BTreeMap<Arc<str>, Arc<Entry>>,
-    by_node: ByNode,
+    indexes: Indexes,
     pool: Pool,
     /// Keys of stored objects that are unreadable.
     damaged: BTreeSet<String>,
@@ -72,7 +86,7 @@ impl Shard {
             selectables: Selectables::of(&resource),
             resource,
             entries: BTreeMap::new(),
-            by_node: ByNode::default(),
+            indexes: Indexes::default(),
             pool: Pool::default(),
             damaged: BTreeSet::new(),
             window: VecDeque::new(),
@@ -99,33 +113,12 @@ impl Shard {
         self.read().resource.custom
     }
 
-    /// Adapts the cached objects to a changed CRD, without events. Watches are ended if the storage version
-    /// changes or a conversion webhook is added or removed, because they send the cached JSON unconverted.
-    pub(super) fn set_resource(&self, resource: Arc<Resource>) {
-        let mut state = self.write();
-        if Arc::ptr_eq(&state.resource, &resource) {
-            return;
-        }
-        let moved = state.resource.storage != resource.storage
-            || state.resource.webhook().is_some() != resource.webhook().is_some();
-        state.resource = resource;
-        if state.resource.custom {
-            for old in state.entries.values().cloned().collect::<Vec<_>>() {
-                let entry = state.entry(&old.key, &old.value());
-                state.put(entry);
-            }
-        }
-        if moved {
-            self.end_watches(state);
-        }
-    }
-
     /// Closes the shard of a removed resource: ends its watches and returns its stored values.
     pub(super) fn close(&self) -> Vec<(String, KeyValue)> {
         let mut state = self.write();
         state.closed = true;
         let entries = std::mem::take(&mut state.entries);
-        state.by_node = ByNode::default();
+        state.indexes = Indexes::default();
         state.damaged.clear();
         self.end_watches(state);
         entries.into_iter().map(|(suffix, entry)| (suffix.to_string(), entry.value())).collect()
@@ -149,7 +142,7 @@ impl Shard {
     /// The readable objects below a prefix, optionally only those on a node, and the revision of the last change.
     pub(crate) fn list(&self, prefix: &str, node: Option<&str>) -> (Vec<Arc<Entry>>, u64) {
         let state = self.read();
-        (state.below(prefix, node), state.version)
+        (state.below(prefix, node.map(Lookup::Node), usize::MAX), state.version)
     }
 
     /// Number of objects.
@@ -254,10 +247,10 @@ impl Shard {
     pub(crate) fn snapshot(
         self: &Arc<Self>,
         prefix: &str,
-        node: Option<&str>,
+        lookup: Option<Lookup<'_>>,
     ) -> (Vec<Arc<Entry>>, u64, Cursor) {
         let state = self.read();
-        (state.below(prefix, node), state.version, Cursor::new(self, state.end()))
+        (state.below(prefix, lookup, usize::MAX), state.version, Cursor::new(self, state.end()))
     }
 }
 
@@ -267,22 +260,24 @@ impl State {
         self.first + self.window.len() as u64
     }
 
-    fn below(&self, prefix: &str, node: Option<&str>) -> Vec<Arc<Entry>> {
-        let mut entries: Vec<_> = match node {
-            Some(node) => {
-                let keys = self.by_node.keys(node).filter(|key| key.starts_with(prefix));
-                keys.filter_map(|key| self.entries.get(key).cloned()).collect()
+    /// The first `count` readable objects below a prefix, in order.
+    fn below(&self, prefix: &str, lookup: Option<Lookup<'_>>, count: usize) -> Vec<Arc<Entry>> {
+        let get = |key: &str| self.entries.get(key);
+        let found: Box<dyn Iterator<Item = &Arc<Entry>> + '_> = match lookup {
+            Some(Lookup::Name(name)) => Box::new(self.entries.get(&*[prefix, name].concat()).into_iter()),
+            Some(Lookup::Node(node)) => {
+                Box::new(self.indexes.on_node(node).filter(|key| key.starts_with(prefix)).filter_map(get))
             }
-            None if prefix.is_empty() => self.entries.values().cloned().collect(),
+            Some(Lookup::Labels(labels)) => {
+                let rarest = self.indexes.rarest(prefix, labels).into_iter();
+                Box::new(rarest.flat_map(|label| self.indexes.with_label(prefix, label)).filter_map(get))
+            }
             None => {
                 let range = self.entries.range(Arc::<str>::from(prefix)..);
-                range.take_while(|(key, _)| key.starts_with(prefix)).map(|(_, entry)| entry.clone()).collect()
+                Box::new(range.take_while(|(key, _)| key.starts_with(prefix)).map(|(_, entry)| entry))
             }
         };
-        if !self.damaged.is_empty() {
-            entries.retain(|entry| !entry.is_damaged());
-        }
-        entries
+        found.filter(|entry| !entry.is_damaged()).take(count).cloned().collect()
     }
 
     /// Builds the entry for a stored value.
@@ -312,7 +307,7 @@ impl State {
             None => {
                 self.damaged.remove(suffix);
                 if let Some(old) = self.entries.remove(suffix) {
-                    self.by_node.change(Some(&old), None);
+                    self.indexes.change(Some(&old), None);
                     old.retire();
                     self.push(Event::new(revision, Some(old), None));
                 }
@@ -334,7 +329,7 @@ impl State {
                 (Some(place.insert(Arc::new(entry))), place.get().clone())
             }
         };
-        self.by_node.change(old.as_deref(), Some(&new));
+        self.indexes.change(old.as_deref(), Some(&new));
         (old, new)
     }
 
@@ -346,7 +341,8 @@ impl State {
     }
 
     fn trim(&mut self) {
-        while self.window.len() > MAX_EVENTS || (self.bytes > MAX_BYTES && self.window.len() > MIN_EVENTS) {
+        let max_bytes = |events| if events > BURST_EVENTS { MAX_BYTES } else { MAX_BURST_BYTES };
+        while self.window.len() > MAX_EVENTS || self.bytes > max_bytes(self.window.len()) {
             self.drop_first();
         }
     }

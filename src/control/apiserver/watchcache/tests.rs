@@ -239,7 +239,7 @@ async fn a_new_custom_resource_loads_objects_stored_before_it_was_registered() {
     (widget.prefix, widget.custom) = ("example.com/widgets".into(), true);
     widget.storage = widget.gvk();
     let widget = Arc::new(widget);
-    cache.register(&Catalog::builtin().with([widget.clone()]));
+    cache.register(&[], std::slice::from_ref(&widget));
     assert_eq!(cache.list(&widget, "a").0.len(), 1);
     assert!(cache.get(&widget, "a", "w").is_some());
     stop.cancel();

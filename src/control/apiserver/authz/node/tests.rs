@@ -17,13 +17,13 @@ impl View for Objects {
         self.0.iter().find(fits).map(|(_, object)| object.clone())
     }
 
-    fn pods(&self, node: &str, namespace: &str) -> Box<dyn Iterator<Item = Object>> {
+    fn pods(&self, node: &str, namespace: &str) -> Box<dyn Iterator<Item = Arc<References>>> {
         let fits = |o: &&(&str, Arc<Object>)| {
             o.0 == "pods"
                 && o.1.str_at("spec.nodeName") == node
                 && (namespace.is_empty() || o.1.namespace() == namespace)
         };
-        let pods: Vec<_> = self.0.iter().filter(fits).map(|(_, pod)| Object::clone(pod)).collect();
+        let pods: Vec<_> = self.0.iter().filter(fits).map(|(_, pod)| Arc::new(References::of(pod))).collect();
         Box::new(pods.into_iter())
     }
 }

@@ -1,6 +1,6 @@
 //! The API tests on Debian's etcd, over mutual TLS. The API server uses etcd's own protocol for its store.
 
-use crate::common::{Api, cases, crowd, events, input};
+use crate::common::{Api, cases, crowd, events, input, reads};
 use apiserver::store::{Etcd, EtcdConfig};
 use std::{
     process::{Child, Command, Stdio},
@@ -117,4 +117,12 @@ async fn bad_input_is_rejected_on_a_real_etcd() {
     input::bad_names(etcd.api().await).await;
     let (store, prefix) = etcd.store();
     input::expired_revisions(store, &[&prefix]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
+async fn large_objects_are_paged_on_a_real_etcd() {
+    let etcd = Server::start();
+    reads::large_objects_are_paged_and_rendered(etcd.api().await).await;
+    reads::objects_beyond_the_stores_limit_get_413(etcd.api().await).await;
 }

@@ -15,10 +15,11 @@ const SCHEMAS: &str = "/apis/flowcontrol.apiserver.k8s.io/v1/flowschemas";
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Starts a request as jane whose body never ends, so that it keeps its seat.
-async fn endless(api: &Api) -> TlsStream<TcpStream> {
+async fn endless(api: &Api, start: &str) -> TlsStream<TcpStream> {
     let mut stream = tls(api, Some("jane"), &[]).await;
+    let length = start.len() + 1;
     let head = format!(
-        "POST {REVIEWS} HTTP/1.1\r\nhost: a\r\ncontent-type: application/json\r\ncontent-length: 9\r\n\r\n{{"
+        "POST {REVIEWS} HTTP/1.1\r\nhost: a\r\ncontent-type: application/json\r\ncontent-length: {length}\r\n\r\n{start}"
     );
     stream.write_all(head.as_bytes()).await.unwrap();
     stream.flush().await.unwrap();
@@ -48,7 +49,7 @@ async fn a_saturated_priority_level_does_not_block_other_levels() {
     assert_eq!(version().await.0, 200);
     let mut stuck = Vec::new();
     for _ in 0..15 {
-        stuck.push(endless(&api).await);
+        stuck.push(endless(&api, "{").await);
     }
     counted(&api, "apiserver_current_inflight_requests{request_kind=\"mutating\"} 15").await;
     let mut waiting = Box::pin(version());
@@ -75,6 +76,25 @@ async fn a_saturated_priority_level_does_not_block_other_levels() {
     let answer = send(&jane, http::Request::get("/version").body(Body::empty()).unwrap()).await;
     let id = answer.headers()["x-kubernetes-pf-flowschema-uid"].to_str().unwrap();
     assert_eq!(schema["metadata"]["uid"], id);
+    api.stop().await;
+}
+
+#[tokio::test]
+async fn unfinished_bodies_take_a_share_of_the_memory_and_no_more() {
+    let api = Api::start(Arc::new(Memory::new()), &[]).await;
+    let jane = api.client("jane");
+    let large = format!("{{{}}}", " ".repeat((3 << 20) - 16));
+    let review = async |client, body| call(client, "POST", REVIEWS, &[], body).await.0;
+    let mut stuck = Vec::new();
+    while stuck.len() < 31 || review(&jane, &large).await == 201 {
+        assert!(stuck.len() < 45, "her bodies have no limit");
+        stuck.push(endless(&api, &large).await);
+    }
+    assert!(stuck.len() > 31, "her share is 96 MiB");
+    assert_eq!((review(&jane, "{}").await, review(&api.admin, &large).await), (201, 201));
+    drop(stuck);
+    counted(&api, "apiserver_current_inflight_requests{request_kind=\"mutating\"} 0").await;
+    assert_eq!(review(&jane, &large).await, 201);
     api.stop().await;
 }
 

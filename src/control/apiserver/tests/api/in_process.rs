@@ -1,7 +1,7 @@
 //! The API on a store member in the same process: the behaviour is the same, and values are shared instead of
 //! copied.
 
-use crate::common::{Api, cases, crowd, events, input, port};
+use crate::common::{Api, cases, crowd, events, input, port, reads};
 use apiserver::store::{
     Etcd, EtcdConfig, Event, Kv, KvError, KvResult, Op, Range, Txn, WatchStream, Watched,
 };
@@ -323,5 +323,23 @@ async fn a_full_store_keeps_its_leaders_and_lets_users_delete_and_scale_down() {
     check("DELETE", maps.into(), json!({}), 200).await;
     check("POST", maps.into(), small, 201).await;
     api.stop().await;
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_objects_are_paged_by_the_member() {
+    let folder = tempfile::tempdir().unwrap();
+    let member = Member::start(folder.path());
+    let store = member.client(InProcess::default());
+    reads::large_objects_are_paged_and_rendered(Api::start(store.clone(), &[]).await).await;
+    let maps = Range {
+        key: "/registry/configmaps/default/".into(),
+        end: Some("/registry/d".into()),
+        ..Range::default()
+    };
+    let page = store.range(Range { max_bytes: 1 << 20, ..maps }).await.unwrap();
+    assert_eq!((page.kvs.len(), page.more), (3, true));
+    reads::objects_beyond_the_stores_limit_get_413(Api::start(store, &[]).await).await;
+    reads::objects_beyond_the_stores_limit_get_413(member.api().await).await;
     member.stop().await;
 }

@@ -77,6 +77,7 @@ cases! {
     operator::one_kube_rs_candidate_gets_a_lease,
     reads::component_statuses_are_computed,
     reads::events_are_selected_in_the_words_of_their_group,
+    reads::large_objects_are_paged_and_rendered,
     pods::the_first_pod_waits_for_its_account,
     pods::a_pod_changes_by_its_subresources,
     pods::budgets_hold_evictions_back,

@@ -1,6 +1,6 @@
 //! The position of a watcher in a resource's changes.
 //!
-//! A watcher that selects one value of a field, as each kubelet does for its pods, is woken only by changes
+//! A watcher that selects one value of a field or label, as each kubelet does for its pods, is woken only by changes
 //! with that value. A change therefore costs the same with ten nodes as with five thousand.
 
 use super::{Shard, TooOld};
@@ -34,30 +34,52 @@ struct Trigger {
     changed: Notify,
 }
 
-/// The triggers of a shard, by field and value.
+/// Triggers by the name of a field or label, and by its value.
+type ByValue = HashMap<String, HashMap<String, Vec<Weak<Trigger>>>>;
+
+/// The triggers of a shard.
 #[derive(Default)]
-pub(super) struct Triggers(HashMap<&'static str, HashMap<String, Vec<Weak<Trigger>>>>);
+pub(super) struct Triggers {
+    fields: ByValue,
+    labels: ByValue,
+}
+
+fn all(triggers: &ByValue) -> impl Iterator<Item = &Weak<Trigger>> {
+    triggers.values().flat_map(HashMap::values).flatten()
+}
 
 impl Triggers {
     /// Wakes the watchers that the change with this sequence number concerns.
     pub(super) fn fire(&self, sequence: u64, event: &Event) {
-        for (field, by_value) in &self.0 {
-            let states = [&event.old, &event.new].into_iter().flatten();
-            wake(states.filter_map(|entry| by_value.get(entry.field(field))).flatten(), sequence);
+        for entry in [&event.old, &event.new].into_iter().flatten() {
+            let by_field =
+                self.fields.iter().filter_map(|(field, by_value)| by_value.get(entry.field(field)));
+            wake(by_field.flatten(), sequence);
+            if entry.is_damaged() {
+                // It may have any label.
+                wake(all(&self.labels), sequence);
+            } else if !self.labels.is_empty() {
+                let by_label =
+                    entry.label_pairs().filter_map(|(key, value)| self.labels.get(key)?.get(value));
+                wake(by_label.flatten(), sequence);
+            }
         }
     }
 
     /// Wakes all watchers, so that they find their position outside the window.
     pub(super) fn fire_all(&self) {
-        wake(self.0.values().flat_map(HashMap::values).flatten(), 0);
+        wake(all(&self.fields).chain(all(&self.labels)), 0);
     }
 
     /// Removes the triggers of watches that have ended.
     pub(super) fn sweep(&mut self) {
-        for by_value in self.0.values_mut() {
-            by_value.retain(|_, triggers| {
-                triggers.retain(|trigger| trigger.strong_count() > 0);
-                !triggers.is_empty()
+        for by_name in [&mut self.fields, &mut self.labels] {
+            by_name.retain(|_, by_value| {
+                by_value.retain(|_, triggers| {
+                    triggers.retain(|trigger| trigger.strong_count() > 0);
+                    !triggers.is_empty()
+                });
+                !by_value.is_empty()
             });
         }
     }
@@ -70,18 +92,34 @@ fn wake<'t>(triggers: impl Iterator<Item = &'t Weak<Trigger>>, sequence: u64) {
     }
 }
 
+fn register(triggers: &mut ByValue, name: &str, value: &str, unread: u64) -> Wake {
+    let trigger = Arc::new(Trigger { unread: AtomicU64::new(unread), changed: Notify::new() });
+    let by_value = triggers.entry(name.to_owned()).or_default();
+    by_value.entry(value.to_owned()).or_default().push(Arc::downgrade(&trigger));
+    Wake::Triggered(trigger)
+}
+
 impl Cursor {
     pub(super) fn new(shard: &Arc<Shard>, next: u64) -> Self {
         Cursor { shard: shard.clone(), next, wake: Wake::Always(shard.signal.subscribe()) }
     }
 
     /// Lets the cursor skip changes in which neither the old nor the new object has this value in `field`.
-    pub(crate) fn narrow(&mut self, field: &'static str, value: &str) {
-        let trigger = Arc::new(Trigger { unread: AtomicU64::new(self.next), changed: Notify::new() });
-        let mut state = self.shard.write();
-        let by_value = state.triggers.0.entry(field).or_default();
-        by_value.entry(value.to_owned()).or_default().push(Arc::downgrade(&trigger));
-        self.wake = Wake::Triggered(trigger);
+    pub(crate) fn narrow(&mut self, field: &str, value: &str) {
+        self.wake = register(&mut self.shard.write().triggers.fields, field, value, self.next);
+    }
+
+    /// Like [`Cursor::narrow`], for the rarest of these labels below a prefix.
+    pub(crate) fn narrow_to_labels(&mut self, prefix: &str, labels: &[(String, String)]) {
+        let rarest = self.shard.read().indexes.rarest(prefix, labels);
+        if let Some((key, value)) = rarest {
+            self.wake = register(&mut self.shard.write().triggers.labels, key, value, self.next);
+        }
+    }
+
+    /// Whether the shard has changed since the last change that was read.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.next != self.shard.changes()
     }
 
     /// Returns up to `most` unread changes; empty if there are none yet.
@@ -127,11 +165,16 @@ mod tests {
 
     #[test]
     fn a_narrowed_cursor_is_woken_only_for_its_value_and_never_falls_behind_for_others() {
+        check_narrowed(|cursor| cursor.narrow("spec.nodeName", "w1"));
+        check_narrowed(|cursor| cursor.narrow_to_labels("", &[("on".into(), "w1".into())]));
+    }
+
+    fn check_narrowed(narrow: fn(&mut Cursor)) {
         let pods = api::Catalog::builtin().stored("", "pods").unwrap().clone();
         let shard = Arc::new(Shard::new(pods, 1));
         let put = |name: &str, node: &str| {
             let revision = shard.version().max(1) + 1;
-            let pod = serde_json::json!({"metadata": {"name": name}, "spec": {"nodeName": node}});
+            let pod = serde_json::json!({"metadata": {"name": name, "labels": {"on": node}}, "spec": {"nodeName": node}});
             let kv =
                 KeyValue { value: pod.to_string().into(), mod_revision: revision, ..KeyValue::default() };
             shard.apply(&[(name, &store::Event { value: Some(kv), key: String::new(), revision })]);
@@ -141,7 +184,7 @@ mod tests {
         };
         put("a", "w1");
         let mut cursor = shard.since(1).unwrap();
-        cursor.narrow("spec.nodeName", "w1");
+        narrow(&mut cursor);
         assert_eq!(revisions(&mut cursor, 9), [2], "a change from before it was narrowed");
         (0..=MAX_EVENTS).for_each(|_| put("b", "w2"));
         assert!(cursor.wait().now_or_never().is_none());

@@ -40,12 +40,12 @@ impl Shard {
     /// because the changes since the cached state are unknown.
     pub(in crate::watchcache) fn reset(&self, list: Vec<Listed>, revision: u64) {
         let mut state = self.write();
-        (state.entries, state.by_node, state.damaged) = Default::default();
+        (state.entries, state.indexes, state.damaged) = Default::default();
         for listed in list {
             match listed {
                 Listed::Parsed(entry) => drop(state.put(*entry)),
                 Listed::Unchanged(entry) => {
-                    state.by_node.change(None, Some(&entry));
+                    state.indexes.change(None, Some(&entry));
                     state.entries.insert(entry.key.clone(), entry);
                 }
             }

@@ -130,6 +130,29 @@ async fn lists_at_old_revisions_work_after_their_events_are_evicted() {
 }
 
 #[tokio::test]
+async fn a_first_page_finds_its_objects_wherever_they_are() {
+    let api = Api::start().await;
+    for number in 10..50 {
+        let is_rare = [30, 47].contains(&number);
+        let labels = json!({"rare": is_rare.to_string()});
+        api.call("POST", MAPS, &json!({"metadata": {"name": format!("m{number}"), "labels": labels}})).await;
+    }
+    for (query, expect, has_next, remaining) in [
+        ("limit=2", "m10m11", true, Some(38)),
+        ("limit=1&labelSelector=rare%3Dfalse", "m10", true, None),
+        ("limit=1&labelSelector=rare%3Dtrue", "m30", true, None),
+        ("limit=2&labelSelector=rare%3Dtrue", "m30m47", false, None),
+        ("limit=1&labelSelector=absent", "", false, None),
+    ] {
+        let list = api.list(query).await;
+        let names: String = list["items"].as_array().unwrap().iter().map(|item| meta(item, "name")).collect();
+        assert_eq!(names, expect, "{query}");
+        assert_eq!(list["metadata"]["continue"].is_string(), has_next, "{query}");
+        assert_eq!(list["metadata"]["remainingItemCount"].as_u64(), remaining, "{query}");
+    }
+}
+
+#[tokio::test]
 async fn objects_of_any_size_make_one_list() {
     let api = Api::start().await;
     let sizes = [70_000, 0, 40_000, 40_000, 200_000];

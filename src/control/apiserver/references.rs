@@ -30,11 +30,26 @@ const SECRET_VOLUMES: &[(&str, &[&str])] = &[
     ("csi", &["nodePublishSecretRef", "name"]),
 ];
 
-/// Whether the pod refers to the object of that kind and name in its own namespace.
-pub(crate) fn refers(pod: &Object, kind: ReferenceKind, name: &str) -> bool {
-    let mut found = false;
-    visit(pod, &mut |of, is| found |= of == kind && is == name);
-    found
+/// The objects that a pod lets its node read.
+#[derive(Debug)]
+pub(crate) struct References {
+    pub(crate) namespace: Box<str>,
+    all: Box<[(ReferenceKind, Box<str>)]>,
+}
+
+impl References {
+    /// A mirror pod has none, because the node creates it itself.
+    pub(crate) fn of(pod: &Object) -> Self {
+        let mut all = Vec::new();
+        if pod.annotation("kubernetes.io/config.mirror").is_none() {
+            visit(pod, &mut |kind, name| all.push((kind, Box::<str>::from(name))));
+        }
+        Self { namespace: pod.namespace().into(), all: all.into() }
+    }
+
+    pub(crate) fn names(&self, kind: ReferenceKind) -> impl Iterator<Item = &str> {
+        self.all.iter().filter(move |(of, _)| *of == kind).map(|(_, name)| &**name)
+    }
 }
 
 /// The kind of the pod's first reference to any object, including its service account.
