@@ -2,6 +2,7 @@
 
 pub(crate) mod controller;
 pub(crate) mod executor;
+pub(crate) mod indexes;
 pub(crate) mod inventory;
 pub(crate) mod kinds;
 pub(crate) mod metrics;

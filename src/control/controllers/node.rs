@@ -17,6 +17,9 @@ pub(crate) const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 pub(crate) const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 pub(crate) const NO_EXECUTE: &str = "NoExecute";
 pub(crate) const NO_SCHEDULE: &str = "NoSchedule";
+const ZONE: &str = "topology.kubernetes.io/zone";
+const REGION: &str = "topology.kubernetes.io/region";
+const EXCLUDE_DISRUPTION_LABEL: &str = "node.kubernetes.io/exclude-disruption";
 
 /// A node's condition of this type.
 pub(crate) fn condition<'a>(node: &'a Node, kind: &str) -> Option<&'a NodeCondition> {
@@ -31,6 +34,16 @@ pub(crate) fn ready(node: &Node) -> &str {
 /// A node's taints.
 pub(crate) fn taints(node: &Node) -> &[Taint] {
     node.spec.as_ref().and_then(|s| s.taints.as_deref()).unwrap_or_default()
+}
+
+/// A node's region and zone.
+pub(crate) fn zone(node: &Node) -> String {
+    format!("{}:{}", label(node, REGION).unwrap_or_default(), label(node, ZONE).unwrap_or_default())
+}
+
+/// Whether a node counts towards the health of its zone and of the cluster.
+pub(crate) fn is_counted(node: &Node) -> bool {
+    label(node, EXCLUDE_DISRUPTION_LABEL).is_none()
 }
 
 fn label<'a>(node: &'a Node, key: &str) -> Option<&'a str> {

@@ -10,25 +10,26 @@ mod allocator;
 mod counters;
 mod matching;
 mod pools;
+mod taken;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::NodeSelector;
 use k8s_openapi::api::resource::v1::{
-    AllocationResult, Device, DeviceClass, DeviceTaint, ResourceClaim, ResourceSlice, ResourceSliceSpec,
+    AllocationResult, Device, DeviceClass, DeviceTaint, ResourceClaim, ResourceSliceSpec,
 };
 use meta::kinds::DeviceTaintRule;
-use meta::rules::device_claims::{
-    self, DeviceId, MAX_CONSUMERS, Named, allocation, consumers, is_reserved_for,
-};
+use meta::rules::device_claims::{self, MAX_CONSUMERS, Named, allocation, consumers, is_reserved_for};
 use meta::rules::device_taints;
 
 use crate::pod::PendingPod;
 use crate::storage::{ClaimKey, key, version};
 pub(crate) use allocator::{Allocator, Refusal};
+use pools::Pools;
+use taken::Taken;
 
 /// An allocation that was decided for a pod.
 #[derive(Clone, Debug)]
@@ -44,9 +45,10 @@ struct Promise {
 pub(crate) struct Devices {
     claims: BTreeMap<ClaimKey, Arc<ResourceClaim>>,
     pub(crate) classes: BTreeMap<String, Arc<DeviceClass>>,
-    pub(crate) slices: BTreeMap<String, Arc<ResourceSlice>>,
+    pub(crate) pools: Pools,
     pub(crate) taint_rules: BTreeMap<String, Arc<DeviceTaintRule>>,
     promises: BTreeMap<ClaimKey, Promise>,
+    taken: Taken,
     /// Whether the cache has all allocations from before this leader's term.
     is_current: bool,
 }
@@ -68,11 +70,12 @@ impl Devices {
             is_before_write && claim.metadata.uid == known.metadata.uid
         };
         let ended =
-            if self.promises.get(key).is_some_and(is_open) { None } else { self.promises.remove(key) };
+            if self.promises.get(key).is_some_and(is_open) { None } else { self.set_promise(key, None) };
         let old = match claim {
             Some(claim) => self.claims.insert(key.clone(), claim.clone()),
             None => self.claims.remove(key),
         };
+        self.taken.replace(old.as_deref().and_then(allocation), claim.and_then(|claim| allocation(claim)));
         let mut before =
             ended.iter().map(|promise| &promise.allocation).chain(old.as_deref().and_then(allocation));
         before.any(|had| Some(had) != claim.and_then(|claim| allocation(claim)))
@@ -141,7 +144,9 @@ impl Devices {
     /// Whether a device of an allocation has a taint that would evict a new pod at once.
     fn evicts(&self, allocation: &AllocationResult) -> bool {
         device_claims::results(allocation).iter().any(|one| {
-            let (slices, rules) = (self.slices.values(), self.taint_rules.values());
+            let slices =
+                self.pools.get(&one.driver, &one.pool).into_iter().flat_map(|pool| pool.slices.values());
+            let rules = self.taint_rules.values();
             let taints =
                 device_taints::of_allocated(one, slices.map(AsRef::as_ref), rules.map(AsRef::as_ref));
             let tolerations = one.tolerations.as_deref().unwrap_or_default();
@@ -151,19 +156,25 @@ impl Devices {
         })
     }
 
-    /// The devices that claims have or are promised.
-    fn taken(&self) -> HashSet<DeviceId> {
-        let stored = self.claims.values().filter_map(|claim| allocation(claim));
-        stored
-            .chain(self.promises.values().map(|one| &one.allocation))
-            .flat_map(device_claims::exclusive)
-            .collect()
+    /// Sets or removes the promise for a claim, and returns the former one.
+    fn set_promise(&mut self, key: &ClaimKey, new: Option<Promise>) -> Option<Promise> {
+        let old = self.promises.remove(key);
+        self.taken.replace(old.as_ref().map(|one| &one.allocation), new.as_ref().map(|one| &one.allocation));
+        self.promises.extend(new.map(|new| (key.clone(), new)));
+        old
+    }
+
+    fn release(&mut self, is_void: impl Fn(&Promise) -> bool) {
+        for (_, promise) in self.promises.extract_if(.., |_, promise| is_void(promise)) {
+            self.taken.replace(Some(&promise.allocation), None);
+        }
     }
 
     /// Keeps the devices of these allocations for a pod.
     pub(crate) fn promise(&mut self, pod: &str, allocations: Vec<(ClaimKey, AllocationResult)>) {
-        let promise = |(key, allocation)| (key, Promise { pod: pod.into(), allocation, sent_at: None });
-        self.promises.extend(allocations.into_iter().map(promise));
+        for (key, allocation) in allocations {
+            self.set_promise(&key, Some(Promise { pod: pod.into(), allocation, sent_at: None }));
+        }
     }
 
     /// The allocation to write for a pod, on the claim's resourceVersion `at`. `None` if it was released, or if the
@@ -181,13 +192,13 @@ impl Devices {
         let is_current =
             self.claims.get(&key).is_some_and(|known| **known == *claim) && !self.promises.contains_key(&key);
         let Some(allocation) = allocation(claim).filter(|_| is_current).cloned() else { return false };
-        self.promises.insert(key, Promise { pod: pod.into(), allocation, sent_at });
+        self.set_promise(&key, Some(Promise { pod: pod.into(), allocation, sent_at }));
         true
     }
 
     /// Releases an allocation whose write has certainly failed.
     pub(crate) fn refused(&mut self, key: &ClaimKey) {
-        self.promises.remove(key);
+        self.set_promise(key, None);
     }
 
     /// Whether a pod has allocations that were not sent.
@@ -197,12 +208,12 @@ impl Devices {
 
     /// Releases the allocations for a pod that were not sent.
     pub(crate) fn forget(&mut self, pod: &str) {
-        self.promises.retain(|_, promise| promise.pod != pod || promise.sent_at.is_some());
+        self.release(|promise| promise.pod == pod && promise.sent_at.is_none());
     }
 
     /// Begins a leadership term. The writes of earlier terms are fenced, so their promises are void.
     pub(crate) fn recover(&mut self) {
-        self.promises.clear();
+        self.release(|_| true);
         self.is_current = false;
     }
 

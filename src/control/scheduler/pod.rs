@@ -54,11 +54,11 @@ impl HostPort {
 }
 
 /// One pod affinity term, compiled.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Term {
     namespaces: BTreeSet<String>,
     namespace_selector: Selector,
-    selector: Selector,
+    pub(crate) selector: Selector,
     /// The node label whose value is the topology domain.
     pub(crate) topology_key: String,
     /// Weight of a preferred term, 0 for a required one.
@@ -86,6 +86,11 @@ impl Term {
             topology_key: term.topology_key.clone(),
             weight,
         }
+    }
+
+    /// The same term for other pods.
+    pub(crate) fn with_selector(&self, selector: Selector) -> Self {
+        Self { selector, ..self.clone() }
     }
 
     /// Whether the term applies to a namespace with these labels.

@@ -2,9 +2,11 @@
 //!
 //! As in Kubernetes, a missing selector matches nothing and an empty one matches everything.
 
+use std::hash::{Hash, Hasher};
+
 use k8s_openapi::apimachinery::pkg::apis::meta::v1 as metav1;
 pub(crate) use meta::selector::Labels;
-use meta::selector::{LabelSelector, Operator};
+use meta::selector::{LabelSelector, Operator, Requirement};
 
 /// A compiled label selector; the default matches nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -13,6 +15,14 @@ pub(crate) struct Selector(LabelSelector);
 impl Default for Selector {
     fn default() -> Self {
         Self(LabelSelector::nothing())
+    }
+}
+
+impl Hash for Selector {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        for requirement in self.requirements() {
+            (&requirement.key, &requirement.values).hash(state);
+        }
     }
 }
 
@@ -34,6 +44,33 @@ impl Selector {
     pub(crate) fn and(self, key: &str, value: &str, equal: bool) -> Self {
         let operator = if equal { Operator::In } else { Operator::NotIn };
         Self(self.0.and(key, operator, &[value.to_owned()]))
+    }
+
+    /// The requirements; their operators are `In`, `NotIn`, `Exists` and `DoesNotExist`.
+    pub(crate) fn requirements(&self) -> &[Requirement] {
+        self.0.requirements()
+    }
+
+    /// This selector as a sum of selectors with signs: one without the `NotIn` requirements on `keys`, minus one for
+    /// each of these requirements, which matches the labels that fail it first. `keys` must be sorted.
+    pub(crate) fn summands(&self, keys: &[String]) -> Vec<(Self, i64)> {
+        /// Each summand is a copy of the selector, so one with more exclusions stays whole.
+        const MAX_EXCLUSIONS: usize = 4;
+        let (exclusions, others): (Vec<&Requirement>, Vec<&Requirement>) = self
+            .requirements()
+            .iter()
+            .partition(|r| r.operator == Operator::NotIn && keys.binary_search(&r.key).is_ok());
+        if exclusions.is_empty() || exclusions.len() > MAX_EXCLUSIONS {
+            return vec![(self.clone(), 1)];
+        }
+        let mut rest =
+            others.iter().fold(LabelSelector::everything(), |all, r| all.and(&r.key, r.operator, &r.values));
+        let mut summands = vec![(Self(rest.clone()), 1)];
+        for exclusion in exclusions {
+            summands.push((Self(rest.clone().and(&exclusion.key, Operator::In, &exclusion.values)), -1));
+            rest = rest.and(&exclusion.key, Operator::NotIn, &exclusion.values);
+        }
+        summands
     }
 
     /// Whether the selector has no requirements.

@@ -292,10 +292,10 @@ impl Snapshot {
         }
         self.places.insert(pod.uid().to_owned(), node.to_owned());
         self.edit(node, |info, topology| {
-            topology.count_pod(&pod, info, 1);
-            if let Some(old) = info.add(pod) {
+            if let Some(old) = info.add(pod.clone()) {
                 topology.count_pod(&old, info, -1);
             }
+            topology.count_pod(&pod, info, 1);
         });
     }
 

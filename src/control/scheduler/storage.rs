@@ -8,6 +8,7 @@
 mod csi;
 #[cfg(test)]
 mod tests;
+mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,8 +18,8 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use meta::rules::local_volume::{self, Disk, Kind};
 use meta::rules::storage::{
-    HOSTNAME, LOCAL_PROVISIONER, NO_PROVISIONER, SELECTED_NODE, annotation, best_match, claim_of,
-    class_of_claim, class_of_volume, has_claim_ref_to, is_bound, requested, volume_name, waits_for_consumer,
+    HOSTNAME, LOCAL_PROVISIONER, NO_PROVISIONER, SELECTED_NODE, annotation, best_match, class_of_claim,
+    class_of_volume, has_claim_ref_to, is_bound, requested, volume_name, waits_for_consumer,
 };
 use smallvec::SmallVec;
 
@@ -57,7 +58,7 @@ struct Reservation {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Storage {
     claims: BTreeMap<ClaimKey, Arc<PersistentVolumeClaim>>,
-    volumes: BTreeMap<String, Arc<PersistentVolume>>,
+    volumes: volumes::Volumes,
     classes: BTreeMap<String, Arc<StorageClass>>,
     promises: BTreeMap<ClaimKey, Reservation>,
     /// The drivers' limits and capacities.
@@ -99,10 +100,7 @@ impl Storage {
 
     /// Adds, updates or removes (`None`) a volume.
     pub(crate) fn set_volume(&mut self, name: &str, volume: Option<&Arc<PersistentVolume>>) {
-        match volume {
-            Some(volume) => self.volumes.insert(name.to_owned(), volume.clone()),
-            None => self.volumes.remove(name),
-        };
+        self.volumes.set(name, volume);
     }
 
     /// Adds, updates or removes (`None`) a StorageClass.
@@ -244,16 +242,16 @@ impl Storage {
             promised.chain(chosen.iter().map(|(key, choice)| (key, choice))).filter_map(|(key, choice)| {
                 let claim =
                     self.claims.get(key).filter(|_| matches!(choice, Choice::MadeOn(on) if on == node))?;
-                let is_coming = !self.volumes.contains_key(&local_volume::volume_name(claim));
+                let is_coming = self.volumes.get(&local_volume::volume_name(claim)).is_none();
                 (is_coming && self.local_kind(claim, disk)? == Kind::Image).then(|| disk.planned(claim))
             });
         let host = labels.get(HOSTNAME).map_or(node, String::as_str);
         let find = |namespace: &str, name: &str| self.claims.get(&(namespace.into(), name.into())).cloned();
-        coming.fold(disk.reserved(self.volumes.values().map(Arc::as_ref), host, find), u64::saturating_add)
+        coming.fold(disk.reserved(self.volumes.on(host), host, find), u64::saturating_add)
     }
 
-    /// Volumes that are not bound, pre-bound or reserved.
-    fn free(&self) -> impl Iterator<Item = &Arc<PersistentVolume>> {
+    /// The volumes for a node that are not bound, pre-bound or reserved.
+    fn free(&self, node: &str, labels: &Labels) -> Vec<&Arc<PersistentVolume>> {
         let reserved: BTreeSet<&str> = self
             .promises
             .values()
@@ -262,8 +260,13 @@ impl Storage {
                 Choice::MadeOn(_) => None,
             })
             .collect();
-        let all = self.volumes.iter().filter(move |(name, _)| !reserved.contains(name.as_str()));
-        all.map(|(_, volume)| volume).filter(|volume| claim_of(volume).is_none())
+        let is_reserved = |volume: &PersistentVolume| {
+            volume.metadata.name.as_deref().is_some_and(|name| reserved.contains(name))
+        };
+        let unclaimed = self.volumes.unclaimed(labels.get(HOSTNAME));
+        unclaimed
+            .filter(|volume| !is_reserved(volume) && matches_node_affinity(volume, node, labels))
+            .collect()
     }
 }
 
@@ -340,8 +343,7 @@ impl<'a> VolumeConstraints<'a> {
         if self.open.is_empty() {
             return Ok(Vec::new());
         }
-        let mut free: Vec<&Arc<PersistentVolume>> =
-            self.storage.free().filter(|volume| matches_node_affinity(volume, node, labels)).collect();
+        let mut free = self.storage.free(node, labels);
         let mut chosen = Vec::new();
         for claim in &self.open {
             let choice = self.choose(claim, node, labels, &free)?;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use meta::selector::Operator;
 pub(crate) use meta::selector::{Labels, matches};
 
 /// Whether a selector has no requirements, and so matches everything.
@@ -29,6 +30,19 @@ pub(crate) fn satisfies(selector: &meta::selector::LabelSelector, labels: Option
     selector.matches_by(|key| labels?.get(key).map(String::as_str))
 }
 
+/// Labels that every object has which a parsed selector selects.
+#[must_use]
+pub(crate) fn required(selector: &meta::selector::LabelSelector) -> Labels {
+    let pairs =
+        selector.requirements().iter().filter_map(|one| match (one.operator, one.values.as_slice()) {
+            (Operator::Equals | Operator::DoubleEquals | Operator::In, [value]) => {
+                Some((one.key.clone(), value.clone()))
+            }
+            _ => None,
+        });
+    pairs.collect()
+}
+
 /// Whether labels contain every pair (a Service's or ReplicationController's selector).
 #[must_use]
 pub(crate) fn contains(selector: &Labels, labels: Option<&Labels>) -> bool {
@@ -40,6 +54,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn only_single_values_are_required() {
+        let selector = meta::selector::LabelSelector::parse("a=1,b in (2),c in (3,4),d!=5,e").unwrap();
+        assert_eq!(json!(required(&selector)), json!({"a": "1", "b": "2"}));
+    }
 
     #[test]
     fn texts() {

@@ -215,6 +215,9 @@ pub(crate) enum Action {
     Event(Event),
 }
 
+/// See [`Question::List`].
+pub(crate) const MAX_LISTED: usize = 500;
+
 /// A live read from the API server that a decision needs. The reconciler is called again with the answer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Question {
@@ -222,15 +225,10 @@ pub(crate) enum Question {
     Get(Target),
     /// An object's `scale` subresource.
     Scale(Target),
-    /// Metadata of the objects of a resource in a namespace (first page only).
+    /// Metadata of the objects of a resource in a namespace; with [`MAX_LISTED`] or more, there may be others.
     List { resource: Resource, namespace: String },
-    /// The strings at a JSON pointer in every object of a cluster-scoped resource. Lists of strings are
-    /// flattened.
-    Texts {
-        resource: Resource,
-        /// JSON pointer into each object.
-        pointer: &'static str,
-    },
+    /// The key and the resourceVersion of each object of a resource in a namespace.
+    Versions { resource: Resource, namespace: String },
     /// All served resources that support the verbs list and delete.
     Discover,
     /// The resource of a kind.
@@ -284,8 +282,8 @@ pub(crate) enum Answer {
     },
     /// Metadata of objects; a few hundred at most.
     Metas(Vec<ObjectMeta>),
-    /// The result of [`Question::Texts`].
-    Texts(Vec<String>),
+    /// The result of [`Question::Versions`].
+    Versions { list: u64, objects: Vec<(Key, u64)> },
     /// Resources, and the groups that could not be discovered.
     Resources(Vec<Resource>, Vec<Undiscovered>),
     /// Whether the SubjectAccessReview allowed the request.

@@ -291,7 +291,7 @@ impl Api {
     async fn delete_collection(&self, resource: &Resource, namespace: &str) -> ActionResult {
         let path = resource.collection(namespace);
         let options = delete_options_body(None, None, Some(Propagation::Background), None);
-        match self.send(Method::DELETE, &path, JSON, JSON, Some(&options)).await {
+        match self.send(Method::DELETE, &path, JSON, ACCEPT_METADATA_LIST, Some(&options)).await {
             Ok(_) => Ok(Vec::new()),
             Err(failure) if failure.code() == 405 => self.delete_each(resource, namespace).await,
             Err(failure) => Err(failure),
@@ -306,13 +306,6 @@ impl Api {
             self.delete(&target, None, &options, None).await?;
         }
         Ok(Vec::new())
-    }
-
-    async fn list(&self, resource: &Resource, namespace: &str) -> Result<Vec<ObjectMeta>, Failure> {
-        let path = format!("{}?limit=500", resource.collection(namespace));
-        let list = self.send(Method::GET, &path, JSON, ACCEPT_METADATA_LIST, None).await?;
-        let items = list.get("items").and_then(Value::as_array).cloned().unwrap_or_default();
-        Ok(items.iter().filter_map(meta).collect())
     }
 
     fn record_outcome(&self, outcome_events: Option<&OutcomeEvents>, worked: bool, what: &str) {
@@ -358,7 +351,9 @@ impl Api {
             Question::Get(target) => self.get(target).await,
             Question::Scale(target) => self.scale(target).await,
             Question::List { resource, namespace } => self.list(resource, namespace).await.map(Answer::Metas),
-            Question::Texts { resource, pointer } => self.texts(resource, pointer).await,
+            Question::Versions { resource, namespace } => {
+                self.versions(&resource.collection(namespace)).await
+            }
             Question::Discover => {
                 self.discover().await.map(|(found, failed)| Answer::Resources(found, failed))
             }
@@ -376,17 +371,6 @@ impl Api {
             Some(meta) => Answer::Meta(Box::new(meta)),
             None => Answer::Failed("the server sent an object without metadata".into()),
         })
-    }
-
-    async fn texts(&self, resource: &Resource, pointer: &str) -> Result<Answer, Failure> {
-        let list = self.send(Method::GET, &resource.collection(""), JSON, JSON, None).await?;
-        let items = list.get("items").and_then(Value::as_array).cloned().unwrap_or_default();
-        let mut texts = Vec::new();
-        for value in items.iter().filter_map(|i| i.pointer(pointer)) {
-            let list = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
-            texts.extend(list.iter().filter_map(Value::as_str).map(ToOwned::to_owned));
-        }
-        Ok(Answer::Texts(texts))
     }
 
     async fn review(&self, spec: &str) -> Result<Answer, Failure> {

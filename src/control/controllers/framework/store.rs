@@ -1,4 +1,4 @@
-//! The informer stores that reconcilers read, and their indexes. The `client` crate implements the stores and watches.
+//! The informer stores that reconcilers read. The `client` crate implements the stores and watches.
 
 use std::{fmt::Debug, sync::Arc};
 
@@ -27,32 +27,12 @@ use meta::kinds::{ClusterTrustBundle, DeviceTaintRule, PodCertificateRequest, St
 
 use crate::{
     common::{select::Labels, slim_pod::Pod},
-    framework::controller::{Key, Resource, controller_of},
+    framework::{
+        controller::{Key, Resource, controller_of},
+        indexes,
+    },
 };
-
-/// The indexes of the stores.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Index {
-    /// UID of the object's controller.
-    Owner,
-    /// Namespace of an object that no controller owns.
-    Orphan,
-    /// Node that a pod is bound to or a volume is attached to.
-    Node,
-    /// Namespace and service (`ns/service`) that an EndpointSlice belongs to.
-    Service,
-    /// Claim (`ns/claim`) that a pod uses or that a PersistentVolume's `claimRef` names; empty for an
-    /// unclaimed volume.
-    Claim,
-    /// PersistentVolume of a VolumeAttachment.
-    Volume,
-    /// ResourceClaim (`ns/claim`) that a pod uses.
-    DeviceClaim,
-    /// ResourceClaimTemplate (`ns/template`) from which a pod still needs a claim.
-    ClaimTemplate,
-    /// Pool (`driver/pool`) of a ResourceSlice.
-    Pool,
-}
+pub(crate) use indexes::{Index, SERVICE_NAME};
 
 /// A kind with an informer.
 pub(crate) trait Watched:
@@ -85,15 +65,16 @@ pub(crate) trait Watched:
 
     /// Index entries of this object.
     fn indexes(&self) -> Vec<(Index, String)> {
-        default_indexes(self.metadata())
+        with_owner(self.metadata(), Vec::new())
     }
 }
 
-fn default_indexes(meta: &ObjectMeta) -> Vec<(Index, String)> {
-    match controller_of(meta) {
-        Some(owner) => vec![(Index::Owner, owner.uid.clone())],
-        None => vec![(Index::Orphan, meta.namespace.clone().unwrap_or_default())],
-    }
+fn with_owner(meta: &ObjectMeta, mut entries: Vec<(Index, String)>) -> Vec<(Index, String)> {
+    entries.push(match controller_of(meta) {
+        Some(owner) => (Index::Owner, owner.uid.clone()),
+        None => (Index::Orphan, meta.namespace.clone().unwrap_or_default()),
+    });
+    entries
 }
 
 /// An object of any kind, or the metadata of one.
@@ -306,12 +287,12 @@ kinds! {
     leases: Lease, true, |_| Vec::new();
     migrations: StorageVersionMigration, false, |_| Vec::new();
     namespaces: Namespace, false, |_| Vec::new();
-    nodes: Node, false, |_| Vec::new();
+    nodes: Node, false, indexes::of_node;
     pod_certificate_requests: PodCertificateRequest, true, |_| Vec::new();
-    pods: Pod, true, pod_indexes => Pod::trim, Pod::labels;
-    pdbs: PodDisruptionBudget, true, |_| Vec::new();
-    pvcs: PersistentVolumeClaim, true;
-    pvs: PersistentVolume, false, |v| vec![(Index::Claim, volume_claim(v))];
+    pods: Pod, true, |p| with_owner(&p.metadata, indexes::of_pod(p)) => Pod::trim, Pod::labels;
+    pdbs: PodDisruptionBudget, true, indexes::of_budget;
+    pvcs: PersistentVolumeClaim, true, |c| with_owner(&c.metadata, indexes::of_claim(c));
+    pvs: PersistentVolume, false, indexes::of_volume;
     replica_sets: ReplicaSet, true;
     replication_controllers: ReplicationController, true;
     resource_claims: ResourceClaim, true;
@@ -320,53 +301,14 @@ kinds! {
     resource_slices: ResourceSlice, false, |s| vec![(Index::Pool, format!("{}/{}", s.spec.driver, s.spec.pool.name))];
     secrets: Secret, true, |_| Vec::new();
     service_accounts: ServiceAccount, true, |_| Vec::new();
-    service_cidrs: ServiceCIDR, false, |_| Vec::new();
-    services: Service, true, |_| Vec::new();
-    slices: EndpointSlice, true, slice_indexes;
+    service_cidrs: ServiceCIDR, false, indexes::of_service_cidr;
+    services: Service, true, indexes::of_service;
+    slices: EndpointSlice, true, indexes::of_slice;
     stateful_sets: StatefulSet, true, |_| Vec::new();
     storage_classes: StorageClass, false, |_| Vec::new();
     trust_bundles: ClusterTrustBundle, false, |_| Vec::new();
-    volume_attachments: VolumeAttachment, false, attachment_indexes;
+    volume_attachments: VolumeAttachment, false, indexes::of_attachment;
     volume_attributes_classes: VolumeAttributesClass, false, |_| Vec::new();
-}
-
-fn pod_indexes(pod: &Pod) -> Vec<(Index, String)> {
-    let mut entries = default_indexes(&pod.metadata);
-    if let Some(node) = pod.spec.as_ref().and_then(|s| s.node_name.as_deref()) {
-        entries.push((Index::Node, node.clone()));
-    }
-    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let claims = pod.claimed().into_iter();
-    entries.extend(claims.map(|claim| (Index::Claim, format!("{namespace}/{}", claim.name))));
-    entries.extend(pod.device_claims().filter_map(|(entry, named)| match named.name() {
-        Some(name) => Some((Index::DeviceClaim, format!("{namespace}/{name}"))),
-        None => Some((
-            Index::ClaimTemplate,
-            format!("{namespace}/{}", entry.resource_claim_template_name.as_ref()?),
-        )),
-    }));
-    entries
-}
-
-fn volume_claim(volume: &PersistentVolume) -> String {
-    let claim =
-        meta::rules::storage::claim_of(volume).and_then(|c| c.namespace.as_ref().zip(c.name.as_ref()));
-    claim.map(|(namespace, name)| format!("{namespace}/{name}")).unwrap_or_default()
-}
-
-fn attachment_indexes(attachment: &VolumeAttachment) -> Vec<(Index, String)> {
-    let volume = attachment.spec.source.persistent_volume_name.clone();
-    let volume = volume.map(|name| (Index::Volume, name));
-    volume.into_iter().chain([(Index::Node, attachment.spec.node_name.clone())]).collect()
-}
-
-/// The label that names the Service of an EndpointSlice.
-pub(crate) const SERVICE_NAME: &str = "kubernetes.io/service-name";
-
-fn slice_indexes(slice: &EndpointSlice) -> Vec<(Index, String)> {
-    let service = slice.metadata.labels.as_ref().and_then(|l| l.get(SERVICE_NAME));
-    let namespace = slice.metadata.namespace.as_deref().unwrap_or_default();
-    service.map(|s| (Index::Service, format!("{namespace}/{s}"))).into_iter().collect()
 }
 
 #[cfg(test)]
@@ -419,6 +361,20 @@ mod tests {
         assert_eq!(stores.pods.by(Index::Node, "n1").len(), 1);
         assert_eq!(stores.pods.within("ns").len(), 1);
         assert_eq!(stores.pods.within("n").len(), 0);
+    }
+
+    #[test]
+    fn claims_and_balanced_services_are_indexed() {
+        use crate::framework::testing::{load, meta};
+        use serde_json::json;
+        let stores = Stores::default();
+        for (name, volume, kind) in [("a", "", "ClusterIP"), ("b", "v", "LoadBalancer")] {
+            let claim = json!({"metadata": meta(name), "spec": {"volumeName": volume}});
+            load::<PersistentVolumeClaim>(&stores, claim);
+            load::<Service>(&stores, json!({"metadata": meta(name), "spec": {"type": kind}}));
+        }
+        assert_eq!(["", "v", "w"].map(|volume| stores.pvcs.by(Index::Volume, volume).len()), [1, 1, 0]);
+        assert_eq!(stores.services.by(Index::Balanced, "").len(), 1);
     }
 
     #[test]

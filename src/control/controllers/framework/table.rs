@@ -168,7 +168,7 @@ const CONTROLLERS: &[Row] = &[
         alias: "pvc-protection",
         source: "pvc-protection-controller",
         workers: |_| 2,
-        make: |_| enabled(volume::protection::Claims),
+        make: |_| enabled(volume::protection::Claims::default()),
     },
     Row {
         name: "persistentvolume-protection-controller",

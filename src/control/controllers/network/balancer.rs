@@ -26,11 +26,12 @@ use parking_lot::Mutex;
 use self::{
     nodes::{Placement, address, host_ports, is_local},
     pool::{Assignment, Pool},
-    ports::{Grant, Port, RESERVED, has_our_class, ingress, is_ours, requested},
+    ports::{Grant, Port, RESERVED, has_our_class, ingress, is_ours, requested, rivals, with_ports_of},
 };
 use crate::framework::{
     controller::{Action, Context, Controller, Key, Plan, Severity, elapsed, event, update},
-    store::{Change, SERVICE_NAME, Stores},
+    indexes,
+    store::{Change, Delta, Index, SERVICE_NAME, Stores},
 };
 
 /// How long a new Service may be without endpoints before an UnAvailableLoadBalancer event is recorded.
@@ -48,7 +49,7 @@ pub(crate) struct Balancer {
 
 impl Controller for Balancer {
     fn keys(&self, stores: &Stores) -> Vec<Key> {
-        let all = stores.services.all();
+        let all = stores.services.by(Index::Balanced, "");
         all.iter()
             .filter(|s| has_our_class(s) || record(s).is_some())
             .map(|s| Key::of_meta(&s.metadata))
@@ -61,9 +62,7 @@ impl Controller for Balancer {
             Change::Service(d)
                 if d.differs(|s| (&s.spec, &s.metadata.uid, is_ours(s), record(s), pool::inputs(s))) =>
             {
-                let mut keys = self.keys(stores);
-                keys.push(d.key());
-                keys
+                neighbours(stores, d)
             }
             Change::Service(d) => vec![d.key()],
             Change::Node(d)
@@ -72,7 +71,15 @@ impl Controller for Balancer {
                 self.keys(stores)
             }
             Change::ClusterInfo => self.keys(stores),
-            Change::Pod(d) if d.differs(host_ports) => self.keys(stores),
+            Change::Pod(d) if d.differs(host_ports) => {
+                let numbers = d.both().flat_map(|pod| indexes::host_ports(pod));
+                let services = with_ports_of(&stores.services, numbers);
+                services
+                    .iter()
+                    .filter(|one| has_our_class(one))
+                    .map(|one| Key::of_meta(&one.metadata))
+                    .collect()
+            }
             Change::EndpointSlice(d) => {
                 let named = d.both().filter_map(|slice| {
                     let name = slice.metadata.labels.as_ref()?.get(SERVICE_NAME)?;
@@ -110,6 +117,22 @@ impl Controller for Balancer {
         }
         plan
     }
+}
+
+/// A changed Service, its rivals for ports of the nodes, and those of the pool that have its address or wait for one.
+fn neighbours(stores: &Stores, delta: &Delta<Service>) -> Vec<Key> {
+    let pool = Pool::of(stores);
+    let uses_nodes = |other: &Service| pool.leaves_to_nodes(other);
+    let numbers = delta.both().flat_map(|service| indexes::service_ports(service)).collect();
+    let mut found = rivals(stores, numbers, uses_nodes);
+    found.retain(|other| uses_nodes(other));
+    let addresses = delta.both().flat_map(|service| ingress(service)).filter_map(|one| one.ip.as_deref());
+    let may_free_one = delta.both().any(|service| has_our_class(service) || !ingress(service).is_empty());
+    let by_address = addresses
+        .chain(may_free_one.then_some(""))
+        .flat_map(|address| stores.services.by(Index::Address, address));
+    found.extend(by_address.filter(|other| pool.serves(other)));
+    found.iter().map(|other| Key::of_meta(&other.metadata)).chain([delta.key()]).collect()
 }
 
 /// Whether two events say the same about the same object, whatever its resourceVersion.
@@ -170,9 +193,10 @@ fn balance(
     plan: &mut Plan,
     warnings: &mut Vec<Action>,
 ) {
-    let uses_nodes = |other: &Service| is_ours(other) && !pool.serves(other);
+    let uses_nodes = |other: &Service| pool.leaves_to_nodes(other);
+    let rivals = rivals(context.stores, indexes::service_ports(service), uses_nodes);
     let has_wireguard = pool::published(context.stores).has_wireguard;
-    let grant = Grant::of(service, &context.stores.services.all(), uses_nodes, has_wireguard, context.now);
+    let grant = Grant::of(service, &rivals, uses_nodes, has_wireguard, context.now);
     let Placement { addresses, conflict, shadowed } = match &grant.conflict {
         None => nodes::place(context.stores, service, &grant),
         conflict => Placement { conflict: conflict.clone(), ..Placement::default() },

@@ -21,7 +21,7 @@ use k8s_openapi::{
 };
 
 use crate::{
-    common::{pods, select, slim_pod::Pod},
+    common::{by_label, pods, select, slim_pod::Pod},
     framework::{
         controller::Key,
         store::{Delta, Index, SERVICE_NAME, Stores},
@@ -78,7 +78,7 @@ pub(crate) fn selected(stores: &Stores, service: &Service, spec: &ServiceSpec) -
     let fits = |p: &Arc<Pod>| {
         select::contains(selector, p.labels()) && !pods::is_finished(p) && !addresses(p).is_empty()
     };
-    stores.pods.within(namespace).into_iter().filter(fits).collect()
+    by_label::pods(stores, namespace, Some(selector)).into_iter().filter(fits).collect()
 }
 
 /// The Service's address types, the primary one first.
@@ -149,12 +149,11 @@ pub(crate) fn services_of(stores: &Stores, delta: &Delta<Pod>) -> Vec<Key> {
     if delta.old.as_deref().zip(delta.new.as_deref()).is_some_and(|(a, b)| has_same_endpoint(a, b)) {
         return Vec::new();
     }
-    let namespace = delta.key().namespace;
     let wants = |s: &Service| {
         let selector = selector_spec(s).and_then(|spec| spec.selector.as_ref());
         selector.is_some_and(|sel| delta.both().any(|p| select::contains(sel, p.labels())))
     };
-    let services = stores.services.within(&namespace);
+    let services = by_label::selecting(&stores.services, delta);
     services.iter().filter(|s| wants(s)).map(|s| Key::of_meta(&s.metadata)).collect()
 }
 

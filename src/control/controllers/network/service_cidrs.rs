@@ -9,7 +9,7 @@ use crate::{
     common::{conditions, finalizers::sync_finalizer},
     framework::{
         controller::{Action, Context, Controller, Key, Plan, elapsed, update},
-        store::{Change, Stores},
+        store::{Change, Index, Stores},
     },
 };
 
@@ -26,9 +26,14 @@ impl Controller for ServiceCidrs {
     }
 
     fn wake(&self, stores: &Stores, change: &Change) -> Vec<Key> {
+        let terminating = || {
+            stores.service_cidrs.by(Index::Terminating, "").into_iter().map(|one| Key::of_meta(&one.metadata))
+        };
         match change {
-            Change::ServiceCIDR(_) => self.keys(stores),
-            Change::Service(d) if d.old.is_some() && d.differs(|service| &service.spec) => self.keys(stores),
+            Change::ServiceCIDR(d) => terminating().chain([d.key()]).collect(),
+            Change::Service(d) if d.old.is_some() && d.differs(|service| &service.spec) => {
+                terminating().collect()
+            }
             _ => Vec::new(),
         }
     }

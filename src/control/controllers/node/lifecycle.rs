@@ -214,9 +214,9 @@ impl Controller for Lifecycle {
     fn wake(&self, stores: &Stores, change: &Change) -> Vec<Key> {
         match change {
             Change::Node(d) => {
-                // One node's readiness affects the eviction rate of all others.
-                let others = if d.differs(ready) { stores.nodes.keys() } else { Vec::new() };
-                others.into_iter().chain([d.key()]).collect()
+                // One node's readiness affects the eviction rate of those that are not ready.
+                let others = if d.differs(ready) { stores.nodes.by(Index::Unready, "") } else { Vec::new() };
+                others.iter().map(|node| Key::of_meta(&node.metadata)).chain([d.key()]).collect()
             }
             // A renewal needs a reconciliation only if the node is Unknown.
             Change::Lease(d) if d.key().namespace == LEASE_NAMESPACE => {

@@ -2,7 +2,7 @@
 //!
 //! Any change that could let a pending claim bind enqueues that claim. Namespaced keys are claims; others are volumes.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use meta::rules::local_volume::{hostname, hosts};
@@ -95,11 +95,14 @@ fn of_volume(stores: &Stores, delta: &Delta<PersistentVolume>) -> Vec<Key> {
     else {
         return keys;
     };
-    let is_concerned = |claim: &&Arc<PersistentVolumeClaim>| match volume_name(claim) {
-        Some(name) => Some(name) == volume.metadata.name.as_deref(),
-        None => claim_of(volume).is_none() && class_of_claim(claim) == class_of_volume(volume),
-    };
-    keys.extend(stores.pvcs.all().iter().filter(is_concerned).map(|claim| Key::of_meta(&claim.metadata)));
+    let mut claims = stores.pvcs.by(Index::Volume, &delta.key().name);
+    if claim_of(volume).is_none() {
+        let pending = stores.pvcs.by(Index::Volume, "").into_iter();
+        claims.extend(pending.filter(|claim| class_of_claim(claim) == class_of_volume(volume)));
+    }
+    let mut concerned: Vec<Key> = claims.iter().map(|claim| Key::of_meta(&claim.metadata)).collect();
+    concerned.sort();
+    keys.extend(concerned);
     keys
 }
 
@@ -115,7 +118,7 @@ fn waiting(stores: &Stores, wanted: impl Fn(&PersistentVolumeClaim) -> bool) -> 
 fn on_node(stores: &Stores, delta: &Delta<Node>) -> Vec<Key> {
     let node = delta.latest();
     let host = hostname(node).unwrap_or_default();
-    let all = stores.pvs.all();
+    let all = stores.pvs.by(Index::Node, host);
     let here = all.iter().filter(|v| super::phase(v) == "Released" && hosts(v) == [host]);
     let name = node.metadata.name.as_deref().unwrap_or_default();
     let mut keys = waiting(stores, |claim| annotation(&claim.metadata, SELECTED_NODE) == Some(name));

@@ -145,7 +145,10 @@ fn find(stores: &Stores, claim: &PersistentVolumeClaim) -> Option<Arc<Persistent
     if class(stores, claim).is_some_and(|class| waits_for_consumer(&class)) {
         return None;
     }
-    let free = stores.pvs.by(Index::Claim, "");
+    // Among equal volumes the first by name is the best.
+    let has_selector = claim.spec.as_ref().is_some_and(|spec| spec.selector.is_some());
+    let free =
+        if has_selector { stores.pvs.by(Index::Claim, "") } else { stores.pvs.first_of_each(Index::Offer) };
     let modes =
         |volume: &PersistentVolume| volume.spec.iter().flat_map(|s| s.access_modes.iter().flatten()).count();
     let counts: BTreeSet<usize> = free.iter().map(|volume| modes(volume)).collect();

@@ -17,7 +17,7 @@ use meta::rules::{
 use super::{plan_of, reclaim::is_silent};
 use crate::framework::{
     controller::{Action, Key, Plan, Severity, event, reference, update},
-    store::Stores,
+    store::{Index, Stores},
 };
 
 const FAILED: &str = "VolumeResizeFailed";
@@ -55,8 +55,9 @@ fn name(volume: &PersistentVolume) -> &str {
 }
 
 fn grow(stores: &Stores, claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Plan {
-    let (nodes, volumes) = (stores.nodes.all(), stores.pvs.all());
     let host = hosts(volume).first().map_or("", String::as_str);
+    let nodes = stores.nodes.all();
+    let volumes = stores.pvs.by(Index::Node, host);
     let node = nodes.iter().find(|node| hostname(node) == Some(host));
     let folder = local_volume::folder(volume).unwrap_or_default();
     let refuse = |why: String| {

@@ -3,24 +3,21 @@
 //!
 //! A claim's finalizer is removed only if no scheduled pod uses it, according to an up-to-date view of the pods.
 
-use std::time::Duration;
-
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use parking_lot::Mutex;
 
 use super::{phase, plan_of};
 use crate::{
-    common::{finalizers::sync_finalizer, pods, slim_pod::Pod},
+    common::{current::catch_up, finalizers::sync_finalizer, pods, slim_pod::Pod},
     framework::{
-        controller::{Answer, Context, Controller, Key, Plan, Question, Resource, controller_of},
-        store::{Change, Index, Stores, version},
+        controller::{Context, Controller, Key, Plan, controller_of},
+        store::{Change, Index, Stores, Watched, version},
     },
 };
 
 const CLAIM_FINALIZER: &str = "kubernetes.io/pvc-protection";
 const VOLUME_FINALIZER: &str = "kubernetes.io/pv-protection";
 const ATTRIBUTES_CLASS_FINALIZER: &str = "kubernetes.io/vac-protection";
-/// Retry delay when the pod cache is behind the API server.
-const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Protects volumes.
 pub(crate) struct Volumes;
@@ -52,13 +49,10 @@ impl Controller for AttributesClasses {
     }
 
     fn wake(&self, _: &Stores, change: &Change) -> Vec<Key> {
-        let key = |name: &String| Key::new("", name);
         match change {
             Change::VolumeAttributesClass(d) if d.new.is_some() => vec![d.key()],
-            Change::PersistentVolume(d) => d.old.iter().filter_map(|old| class_of(old)).map(key).collect(),
-            Change::PersistentVolumeClaim(d) => {
-                d.old.iter().flat_map(|old| classes_of(old)).map(key).collect()
-            }
+            Change::PersistentVolume(d) => classes_of(d.old.as_deref()),
+            Change::PersistentVolumeClaim(d) => classes_of(d.old.as_deref()),
             _ => Vec::new(),
         }
     }
@@ -66,31 +60,28 @@ impl Controller for AttributesClasses {
     fn reconcile(&self, context: &Context<'_>, key: &Key) -> Plan {
         let stores = context.stores;
         let Some(class) = stores.volume_attributes_classes.get(key) else { return Plan::none() };
-        let name = class.metadata.name.as_ref();
         let is_free = || {
-            stores.pvs.all().iter().all(|volume| class_of(volume) != name)
-                && stores.pvcs.all().iter().all(|claim| classes_of(claim).all(|used| Some(used) != name))
+            stores.pvs.count_by(Index::AttributesClass, &key.name) == 0
+                && stores.pvcs.count_by(Index::AttributesClass, &key.name) == 0
         };
         plan_of(sync_finalizer(&*class, ATTRIBUTES_CLASS_FINALIZER, is_free))
     }
 }
 
-fn class_of(volume: &PersistentVolume) -> Option<&String> {
-    volume.spec.as_ref()?.volume_attributes_class_name.as_ref()
-}
-
-/// The attributes classes that a claim requests, has, and is changing to.
-fn classes_of(claim: &PersistentVolumeClaim) -> impl Iterator<Item = &String> {
-    let status = claim.status.as_ref();
-    let wanted = claim.spec.as_ref().and_then(|spec| spec.volume_attributes_class_name.as_ref());
-    let current = status.and_then(|status| status.current_volume_attributes_class_name.as_ref());
-    let target =
-        status.and_then(|s| s.modify_volume_status.as_ref()?.target_volume_attributes_class_name.as_ref());
-    [wanted, current, target].into_iter().flatten()
+fn classes_of(user: Option<&impl Watched>) -> Vec<Key> {
+    let entries = user.into_iter().flat_map(Watched::indexes);
+    entries
+        .filter(|(index, _)| *index == Index::AttributesClass)
+        .map(|(_, name)| Key::new("", name))
+        .collect()
 }
 
 /// Protects claims.
-pub(crate) struct Claims;
+#[derive(Default)]
+pub(crate) struct Claims {
+    /// The namespace and the resourceVersion of the last list of pods. It serves all claims that were deleted before it.
+    checked: Mutex<(String, u64)>,
+}
 
 impl Controller for Claims {
     fn keys(&self, stores: &Stores) -> Vec<Key> {
@@ -114,11 +105,14 @@ impl Controller for Claims {
         if action.is_none() || claim.metadata.deletion_timestamp.is_none() {
             return plan_of(action);
         }
-        match knows_all_pods(context, &key.namespace) {
-            Ok(true) => plan_of(action),
-            Ok(false) => Plan { requeue: Some(RETRY_DELAY), ..Plan::none() },
-            Err(first) => first,
+        let mut checked = self.checked.lock();
+        if checked.0 != key.namespace || checked.1 < version(&claim.metadata) {
+            match catch_up::<Pod>(context, &key.namespace) {
+                Ok(list) => *checked = (key.namespace.clone(), list),
+                Err(first) => return first,
+            }
         }
+        plan_of(action)
     }
 }
 
@@ -147,16 +141,4 @@ fn is_used(stores: &Stores, claim: &PersistentVolumeClaim) -> bool {
 /// Whether only finalizers keep a pod: its kubelet has finished with it, or its deletion was forced.
 fn is_shut_down(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_some() && pod.metadata.deletion_grace_period_seconds == Some(0)
-}
-
-/// Whether the cache has the current version of every pod that a live list of the namespace returns.
-fn knows_all_pods(context: &Context<'_>, namespace: &str) -> Result<bool, Plan> {
-    let question = Question::List { resource: Resource::of::<Pod>(), namespace: namespace.into() };
-    match context.answers.get(&question) {
-        None => Err(Plan::ask(vec![question])),
-        Some(Answer::Metas(live)) => {
-            Ok(live.iter().all(|meta| context.stores.pods.has_seen(&Key::of_meta(meta), version(meta))))
-        }
-        Some(_) => Ok(false),
-    }
 }

@@ -28,7 +28,7 @@ use crate::framework::controller::{
     Action, Answer, Context, Key, OutcomeEvents, Plan, Question, Resource, Severity, Target, event,
     reference, update,
 };
-use crate::framework::store::Stores;
+use crate::framework::store::{Index, Stores};
 
 /// The claim annotations that name the responsible external provisioner.
 const PROVISIONER: [&str; 2] =
@@ -123,9 +123,11 @@ fn fit(
     class: &StorageClass,
     node: &Node,
 ) -> Result<(), Quantity> {
-    let (disk, volumes) = (Disk::of(node), stores.pvs.all());
+    let disk = Disk::of(node);
+    let host = hostname(node).unwrap_or_default();
+    let volumes = stores.pvs.by(Index::Node, host);
     let find = |namespace: &str, name: &str| stores.pvcs.named(namespace, name);
-    let reserved = disk.reserved(volumes.iter().map(Arc::as_ref), hostname(node).unwrap_or_default(), find);
+    let reserved = disk.reserved(volumes.iter().map(Arc::as_ref), host, find);
     disk.fit(Kind::for_new(class, disk), claim, reserved)
 }
 
@@ -135,7 +137,8 @@ fn local(context: &Context<'_>, claim: &PersistentVolumeClaim, class: &StorageCl
     if let Some(text) = unsupported_reason(claim, class) {
         return refused(text);
     }
-    if let Some(adopted) = context.stores.pvs.all().iter().find(|volume| is_adopted_for(volume, claim)) {
+    let promised = context.stores.pvs.by(Index::Claim, &Key::of_meta(&claim.metadata).to_string());
+    if let Some(adopted) = promised.iter().find(|volume| is_adopted_for(volume, claim)) {
         let name = adopted.metadata.name.as_deref().unwrap_or_default();
         return refused(format!(
             "the volume {name} has its data, but does not fit: give both the same size and access modes"

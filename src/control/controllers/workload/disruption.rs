@@ -22,7 +22,7 @@ use k8s_openapi::{
 };
 
 use crate::{
-    common::{ages::Ages, pods, select, slim_pod::Pod},
+    common::{ages::Ages, by_label, pods, select, slim_pod::Pod},
     framework::{
         controller::{Context, Controller, Key, Plan, Severity, event, update},
         kinds::Unresolved,
@@ -63,7 +63,7 @@ impl Controller for Disruption {
             Change::Pod(d) => {
                 let (pod, selects) =
                     (d.key(), |b: &PodDisruptionBudget| d.both().any(|pod| is_selected(b, pod)));
-                let budgets = stores.pdbs.within(&pod.namespace);
+                let budgets = by_label::selecting(&stores.pdbs, d);
                 let mut keys: Vec<Key> =
                     budgets.iter().filter(|b| selects(b)).map(|b| Key::of_meta(&b.metadata)).collect();
                 if keys.len() > 1 {
@@ -122,7 +122,8 @@ struct ExpectedCounts {
 
 fn reconcile(context: &Context<'_>, budget: &PodDisruptionBudget, ages: &Ages) -> Plan {
     let namespace = budget.metadata.namespace.as_deref().unwrap_or_default();
-    let mut pods = context.stores.pods.within(namespace);
+    let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
+    let mut pods = by_label::pods(context.stores, namespace, selector.and_then(|s| s.match_labels.as_ref()));
     pods.retain(|pod| is_selected(budget, pod));
     let mut plan = Plan::none();
     let demand = match expected_counts(context, budget, &pods) {

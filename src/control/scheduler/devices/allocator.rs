@@ -3,8 +3,8 @@
 //! Each request takes its first alternative with which the later requests can still be met. The cost of selectors and
 //! of the search is limited, so that one pod cannot hold up the scheduler.
 
-use std::cell::{Cell, OnceCell};
-use std::collections::{BTreeMap, HashSet};
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api::cel::{Failure, devices::Selector};
@@ -12,13 +12,13 @@ use k8s_openapi::api::resource::v1::{
     AllocationResult, DeviceAllocationConfiguration, DeviceAllocationResult, DeviceClass, DeviceRequest,
     DeviceRequestAllocationResult, DeviceToleration, ExactDeviceRequest, ResourceClaim,
 };
-use meta::rules::{device_claims::DeviceId, device_taints};
+use meta::rules::device_taints;
 use serde_json::{Value, json};
 
 use super::Devices;
-use super::counters::Counters;
+use super::counters::{Counters, Remaining};
 use super::matching::{self, Constraint, Demand, EXCLUSIVE, Exhausted};
-use super::pools::{self, Offer, Pools};
+use super::pools::{self, Offer};
 use crate::selector::Labels;
 use crate::storage::{ClaimKey, key};
 
@@ -73,8 +73,8 @@ pub(crate) struct Allocator<'a> {
     /// The requests of all claims, each with its alternatives in the order of preference.
     requests: Vec<Vec<Alternative<'a>>>,
     devices: &'a Devices,
-    pools: Pools<'a>,
-    taken: HashSet<DeviceId>,
+    /// The drivers and pools whose counters were needed so far, and these counters.
+    remaining: RefCell<(BTreeSet<(&'a str, &'a str)>, Remaining<'a>)>,
     budget: Cell<u64>,
 }
 
@@ -151,9 +151,13 @@ impl<'a> Allocator<'a> {
                 ));
             }
         }
-        let taken = devices.taken();
-        let pools = Pools::new(devices.slices.values().map(Arc::as_ref), &taken);
-        Ok(Self { claims: claims.into(), requests, devices, pools, taken, budget: Cell::new(BUDGET) })
+        Ok(Self {
+            claims: claims.into(),
+            requests,
+            devices,
+            remaining: RefCell::default(),
+            budget: Cell::new(BUDGET),
+        })
     }
 
     /// The allocation of each claim on a node.
@@ -162,12 +166,12 @@ impl<'a> Allocator<'a> {
         node: &str,
         labels: &Labels,
     ) -> Result<Vec<(ClaimKey, AllocationResult)>, Refusal> {
-        let (offers, is_complete) = self.pools.on(node, labels);
+        let (offers, is_complete) = self.devices.pools.on(node, labels);
         let mut search = Search {
             allocator: self,
             objects: vec![OnceCell::new(); offers.len()],
             constraints: self.constraints(&offers),
-            counters: self.pools.remaining.of(offers.iter().map(|offer| (offer.slice, offer.device))),
+            counters: self.counters(&offers),
             offers,
             is_complete,
             steps: NODE_STEPS,
@@ -189,6 +193,18 @@ impl<'a> Allocator<'a> {
             (key(&claim.metadata), result(claim, &own))
         };
         Ok(self.claims.iter().enumerate().map(allocation).collect())
+    }
+
+    fn counters(&self, offers: &[Offer<'a>]) -> Counters {
+        let (pools, remaining) = &mut *self.remaining.borrow_mut();
+        for Offer { slice, .. } in offers.iter().filter(|offer| offer.device.consumes_counters.is_some()) {
+            if pools.insert((&slice.driver, &slice.pool.name))
+                && let Some(pool) = self.devices.pools.get(&slice.driver, &slice.pool.name)
+            {
+                remaining.add(&pool.newest(), &self.devices.taken);
+            }
+        }
+        remaining.of(offers.iter().map(|offer| (offer.slice, offer.device)))
     }
 
     fn constraints(&self, offers: &[Offer<'a>]) -> Vec<Match<'a>> {
@@ -277,8 +293,10 @@ impl Search<'_, '_> {
     fn is_free(&self, alternative: &Alternative<'_>, index: usize) -> bool {
         let offer @ Offer { slice, device } = self.offers[index];
         let mut taints = self.allocator.devices.taints(slice, device);
-        let is_unused =
-            || !self.allocator.taken.contains(&offer.id()) && self.counters.allow(&self.counters.left, index);
+        let is_unused = || {
+            !self.allocator.devices.taken.contains(&offer.id())
+                && self.counters.allow(&self.counters.left, index)
+        };
         (alternative.is_admin || is_unused())
             && !taints.any(|taint| device_taints::blocks(taint, &alternative.tolerations))
     }

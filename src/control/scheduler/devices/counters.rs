@@ -2,10 +2,11 @@
 //!
 //! Amounts are in thousandths. A counter that the pool lacks has nothing left.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 
 use k8s_openapi::api::resource::v1::{Counter, Device, ResourceSliceSpec};
-use meta::rules::device_claims::DeviceId;
+
+use super::taken::Taken;
 
 /// Driver, pool, counter set and counter.
 type Id<'a> = [&'a str; 4];
@@ -29,30 +30,20 @@ fn consumed<'a>(slice: &'a ResourceSliceSpec, device: &'a Device) -> impl Iterat
         .flat_map(move |one| amounts(slice, &one.counter_set, &one.counters))
 }
 
-/// The amounts that the allocated devices leave of the counters of all pools.
+/// The amounts that the allocated devices leave of the counters of some pools.
 #[derive(Default)]
 pub(super) struct Remaining<'a>(HashMap<Id<'a>, i128>);
 
 impl<'a> Remaining<'a> {
-    /// Adds the slices of one pool, of which `allocated` devices are among the `taken`. Its devices on all nodes count.
-    pub(super) fn add(
-        &mut self,
-        pool: &[&'a ResourceSliceSpec],
-        taken: &HashSet<DeviceId>,
-        allocated: usize,
-    ) {
-        if pool.iter().all(|slice| slice.shared_counters.is_none()) {
-            return;
-        }
+    /// Adds the slices of one pool. Its devices on all nodes count.
+    pub(super) fn add(&mut self, pool: &[&'a ResourceSliceSpec], taken: &Taken) {
+        let Some(slice) = pool.iter().find(|slice| slice.shared_counters.is_some()) else { return };
+        let allocated = taken.of_pool(&slice.driver, &slice.pool.name);
         let devices =
             pool.iter().flat_map(|&slice| slice.devices.iter().flatten().map(move |one| (slice, one)));
-        let in_use: Vec<_> = devices
-            .filter(|(slice, one)| {
-                taken.contains(&(slice.driver.clone(), slice.pool.name.clone(), one.name.clone()))
-            })
-            .collect();
+        let in_use: Vec<_> = devices.filter(|(_, one)| allocated.contains(one.name.as_str())).collect();
         // Only the slices record a device's share, so an allocated device that they no longer list may overlap any other.
-        if in_use.len() < allocated {
+        if in_use.len() < allocated.len() {
             return;
         }
         for &slice in pool {

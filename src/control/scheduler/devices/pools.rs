@@ -3,7 +3,8 @@
 //! Only the newest generation of a pool counts, and only once all its slices are there and no name is used twice. So a
 //! pool that a driver is rewriting is never seen in part.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::sync::{Arc, OnceLock};
 
 use k8s_openapi::api::core::v1::{NodeSelector, NodeSelectorRequirement, NodeSelectorTerm};
 use k8s_openapi::api::resource::v1::{Device, DeviceAttribute, ResourceSlice, ResourceSliceSpec};
@@ -11,7 +12,6 @@ use meta::rules::device_claims::DeviceId;
 use meta::rules::device_taints::newest_generation;
 use meta::rules::placement::matches_selector;
 
-use super::counters::Remaining;
 use crate::selector::Labels;
 
 /// A device of a slice.
@@ -49,69 +49,100 @@ impl<'a> Offer<'a> {
     }
 }
 
-/// The slices of the newest generations, each with whether its pool is usable.
-#[derive(Default)]
-pub(super) struct Pools<'a> {
-    local: HashMap<&'a str, Vec<(&'a ResourceSliceSpec, bool)>>,
-    shared: Vec<(&'a ResourceSliceSpec, bool)>,
-    pub(super) remaining: Remaining<'a>,
+/// A driver and the name of one of its pools.
+type PoolId = (String, String);
+
+/// All slices of a pool, by name.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Pool {
+    pub(super) slices: BTreeMap<String, Arc<ResourceSlice>>,
+    /// The newest generation, and whether that is usable. It is computed at the first use after a change.
+    state: OnceLock<(i64, bool)>,
 }
 
-impl<'a> Pools<'a> {
-    pub(super) fn new(slices: impl Iterator<Item = &'a ResourceSlice>, taken: &HashSet<DeviceId>) -> Self {
-        let mut pools: BTreeMap<(&str, &str), Vec<&ResourceSliceSpec>> = BTreeMap::new();
-        slices.for_each(|one| {
-            pools.entry((&one.spec.driver, &one.spec.pool.name)).or_default().push(&one.spec)
-        });
-        let mut all = Self::default();
-        let mut allocated: HashMap<(&str, &str), usize> = HashMap::new();
-        for (driver, pool, _) in taken {
-            *allocated.entry((driver, pool)).or_default() += 1;
+impl Pool {
+    /// The slices of the newest generation.
+    pub(super) fn newest(&self) -> Vec<&ResourceSliceSpec> {
+        newest_generation(self.slices.values().map(|slice| &slice.spec).collect())
+    }
+
+    fn state(&self) -> (i64, bool) {
+        *self.state.get_or_init(|| {
+            let pool = self.newest();
+            (pool.first().map_or(0, |slice| slice.pool.generation), Self::is_consistent(&pool))
+        })
+    }
+
+    fn is_consistent(pool: &[&ResourceSliceSpec]) -> bool {
+        let mut names = HashSet::new();
+        let mut sets = HashSet::new();
+        pool.iter().all(|slice| usize::try_from(slice.pool.resource_slice_count) == Ok(pool.len()))
+            && pool.iter().flat_map(|slice| slice.devices.iter().flatten()).all(|one| names.insert(&one.name))
+            && pool
+                .iter()
+                .flat_map(|slice| slice.shared_counters.iter().flatten())
+                .all(|one| sets.insert(&one.name))
+    }
+}
+
+/// All pools.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Pools {
+    all: BTreeMap<PoolId, Pool>,
+    /// The node, the pool and the name of each slice. The node is empty for a slice without one.
+    by_node: BTreeSet<(String, PoolId, String)>,
+}
+
+impl Pools {
+    /// Adds, replaces or removes a slice of a pool.
+    pub(crate) fn set(&mut self, slice: &Arc<ResourceSlice>, exists: bool) {
+        let node = |slice: &ResourceSlice| slice.spec.node_name.clone().unwrap_or_default();
+        let id = (slice.spec.driver.clone(), slice.spec.pool.name.clone());
+        let name = slice.metadata.name.clone().unwrap_or_default();
+        let pool = self.all.entry(id.clone()).or_default();
+        pool.state.take();
+        if let Some(old) = pool.slices.remove(&name) {
+            self.by_node.remove(&(node(&old), id.clone(), name.clone()));
         }
-        for (id, slices) in pools {
-            let pool = newest_generation(slices);
-            all.remaining.add(&pool, taken, allocated.get(&id).copied().unwrap_or(0));
-            let mut names = HashSet::new();
-            let mut sets = HashSet::new();
-            let is_usable =
-                pool.iter().all(|slice| usize::try_from(slice.pool.resource_slice_count) == Ok(pool.len()))
-                    && pool
-                        .iter()
-                        .flat_map(|slice| slice.devices.iter().flatten())
-                        .all(|device| names.insert(&device.name))
-                    && pool
-                        .iter()
-                        .flat_map(|slice| slice.shared_counters.iter().flatten())
-                        .all(|set| sets.insert(&set.name));
-            for slice in pool {
-                let list = slice
-                    .node_name
-                    .as_deref()
-                    .map_or(&mut all.shared, |node| all.local.entry(node).or_default());
-                list.push((slice, is_usable));
-            }
+        if exists {
+            pool.slices.insert(name.clone(), slice.clone());
+            self.by_node.insert((node(slice), id, name));
+        } else if pool.slices.is_empty() {
+            self.all.remove(&id);
         }
-        all
+    }
+
+    pub(super) fn get(&self, driver: &str, pool: &str) -> Option<&Pool> {
+        self.all.get(&(driver.into(), pool.into()))
     }
 
     /// The devices that a node can reach, and whether those are all: no pool of the node is unusable.
-    pub(super) fn on(&self, node: &str, labels: &Labels) -> (Vec<Offer<'a>>, bool) {
+    pub(super) fn on(&self, node: &str, labels: &Labels) -> (Vec<Offer<'_>>, bool) {
         let reaches = |slice: &ResourceSliceSpec| {
-            slice.all_nodes == Some(true)
+            slice.node_name.is_some()
+                || slice.all_nodes == Some(true)
                 || slice.per_device_node_selection == Some(true)
                 || slice.node_selector.as_ref().is_some_and(|one| matches_selector(one, node, labels))
         };
-        let slices = self
-            .local
-            .get(node)
-            .into_iter()
-            .flatten()
-            .chain(self.shared.iter().filter(|(slice, _)| reaches(slice)));
-        let usable = slices.clone().filter(|(_, is_usable)| *is_usable);
-        let offers = usable
-            .flat_map(|(slice, _)| slice.devices.iter().flatten().map(|device| Offer { slice, device }))
-            .filter(|offer| offer.selects(node, labels));
-        (offers.collect(), slices.into_iter().all(|(_, is_usable)| *is_usable))
+        let (mut offers, mut is_complete) = (Vec::new(), true);
+        let slices = [node, ""].into_iter().flat_map(|node| {
+            let from = self.by_node.range((node.to_owned(), PoolId::default(), String::new())..);
+            from.take_while(move |(other, ..)| other == node)
+        });
+        for (_, id, name) in slices {
+            let pool = &self.all[id];
+            let slice = &pool.slices[name].spec;
+            let (generation, is_usable) = pool.state();
+            if slice.pool.generation != generation || !reaches(slice) {
+                continue;
+            }
+            is_complete &= is_usable;
+            let devices = slice.devices.iter().flatten().filter(|_| is_usable);
+            offers.extend(
+                devices.map(|device| Offer { slice, device }).filter(|one| one.selects(node, labels)),
+            );
+        }
+        (offers, is_complete)
     }
 }
 

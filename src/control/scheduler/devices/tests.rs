@@ -179,7 +179,8 @@ fn an_allocated_partition_that_its_driver_no_longer_lists_may_overlap_any_other(
     let mut world = partitioned();
     let whole = selecting("device.attributes['gpu.io'].size == '8Gi'");
     assert_eq!(world.schedule("p", &exactly(&whole)), "r=whole");
-    let mut slice = json!(world.state.snapshot.devices().slices["one"].as_ref());
+    let mut slice =
+        json!(world.state.snapshot.devices().pools.get("gpu.io", "p").unwrap().slices["one"].as_ref());
     slice["spec"]["devices"].as_array_mut().unwrap().remove(0);
     world.state.slice(&added(slice), world.now);
     assert_eq!(world.schedule("q", &exactly(&json!({}))), NO_DEVICES);

@@ -7,7 +7,7 @@ use crate::args::InterPodArgs;
 use crate::event::Event;
 use crate::pod::{PendingPod, PodInfo, Term};
 use crate::snapshot::{NodeInfo, Snapshot};
-use crate::topology::{Class, Tally};
+use crate::topology::{Kind, Part, Tally};
 
 const OWN_ANTI_AFFINITY: &str = "node(s) didn't match pod anti-affinity rules";
 const OTHERS_ANTI_AFFINITY: &str = "node(s) didn't satisfy existing pods anti-affinity rules";
@@ -17,13 +17,13 @@ const OTHERS_ANTI_AFFINITY: &str = "node(s) didn't satisfy existing pods anti-af
 struct Pairs<'a>(Vec<(&'a str, Tally<'a>)>);
 
 impl<'a> Pairs<'a> {
-    fn add(&mut self, snapshot: &'a Snapshot, key: &'a str, class: &'a Class, weight: i64) {
+    fn add(&mut self, snapshot: &'a Snapshot, key: &'a str, part: Part<'a>, weight: i64) {
         let known = self.0.iter().position(|(other, _)| *other == key);
         let at = known.unwrap_or_else(|| {
             self.0.push((key, Tally::default()));
             self.0.len() - 1
         });
-        self.0[at].1.add(snapshot, key, class, weight);
+        self.0[at].1.add(snapshot, key, part, weight);
     }
 
     /// The count in the node's domain, for each topology key; 0 if the node lacks the label.
@@ -51,24 +51,24 @@ struct InterPod<'a> {
 
 pub(super) fn prepare<'a>(context: &Context<'a>) -> Option<Box<dyn Plugin + 'a>> {
     let Context { snapshot, pod, args } = *context;
-    let others_have_terms = snapshot.topology().with_affinity().next().is_some()
+    let others_have_terms = snapshot.topology().has_terms()
         || snapshot.nominated().any(|(_, other)| !other.terms.required_anti.is_empty());
     if pod.terms.is_empty() && !others_have_terms {
         return None;
     }
     let [mut closed, mut near, mut far, weights]: [Pairs<'a>; 4] = Default::default();
-    for (other, class) in snapshot.topology().with_affinity() {
-        for term in other.terms.required_anti.iter().filter(|t| matches(snapshot, t, pod)) {
-            closed.add(snapshot, &term.topology_key, class, 1);
+    for (kind, term, part) in snapshot.topology().terms_for(pod) {
+        if kind == Kind::RequiredAnti && matches(snapshot, term, pod) {
+            closed.add(snapshot, &term.topology_key, part, 1);
         }
     }
     let terms = &pod.terms;
-    for (other, class) in covered(snapshot, [&terms.required, &terms.required_anti]) {
+    for (other, part) in covered(snapshot, [&terms.required, &terms.required_anti]) {
         if !terms.required.is_empty() && terms.required.iter().all(|t| matches(snapshot, t, other)) {
-            terms.required.iter().for_each(|t| near.add(snapshot, &t.topology_key, class, 1));
+            terms.required.iter().for_each(|t| near.add(snapshot, &t.topology_key, part, 1));
         }
         for term in terms.required_anti.iter().filter(|t| matches(snapshot, t, other)) {
-            far.add(snapshot, &term.topology_key, class, 1);
+            far.add(snapshot, &term.topology_key, part, 1);
         }
     }
     Some(Box::new(InterPod { snapshot, pod, args: &args.interpod, closed, near, far, weights }))
@@ -79,14 +79,13 @@ fn matches(snapshot: &Snapshot, term: &Term, pod: &PodInfo) -> bool {
 }
 
 /// The pod classes in the namespaces that any of the terms selects.
-fn covered<'a>(
-    snapshot: &'a Snapshot,
-    terms: [&'a [Term]; 2],
-) -> impl Iterator<Item = (&'a PodInfo, &'a Class)> {
-    snapshot.topology().classes(move |namespace| {
+fn covered<'a>(snapshot: &'a Snapshot, terms: [&[Term]; 2]) -> Vec<(&'a PodInfo, Part<'a>)> {
+    let selectors: Vec<_> = terms.iter().copied().flatten().map(|term| &term.selector).collect();
+    let is_covered = |namespace: &str| {
         let labels = snapshot.namespace_labels(namespace);
         terms.iter().copied().flatten().any(|term| term.covers(namespace, labels))
-    })
+    };
+    snapshot.topology().classes(is_covered, &selectors)
 }
 
 impl InterPod<'_> {
@@ -154,23 +153,23 @@ impl<'a> Plugin for InterPod<'a> {
         if !wishes && self.args.ignore_preferred_terms_of_existing_pods {
             return false;
         }
-        let mut weigh = |term: &'a Term, class, weight| {
-            self.weights.add(snapshot, &term.topology_key, class, weight);
-        };
-        for (other, class) in covered(snapshot, [&mine.preferred, &mine.preferred_anti]) {
+        for (other, part) in covered(snapshot, [&mine.preferred, &mine.preferred_anti]) {
             for (terms, sign) in [(&mine.preferred, 1), (&mine.preferred_anti, -1)] {
-                let matching = terms.iter().filter(|t| matches(snapshot, t, other));
-                matching.for_each(|t| weigh(t, class, sign * t.weight));
+                for term in terms.iter().filter(|t| matches(snapshot, t, other)) {
+                    self.weights.add(snapshot, &term.topology_key, part, sign * term.weight);
+                }
             }
         }
-        for (other, class) in snapshot.topology().with_affinity() {
-            let theirs = &other.terms;
-            for (terms, sign) in [(&theirs.preferred, 1), (&theirs.preferred_anti, -1)] {
-                let matching = terms.iter().filter(|t| matches(snapshot, t, self.pod));
-                matching.for_each(|t| weigh(t, class, sign * t.weight));
+        for (kind, term, part) in snapshot.topology().terms_for(self.pod) {
+            let weight = match kind {
+                Kind::Required => self.args.hard_pod_affinity_weight,
+                Kind::RequiredAnti => continue,
+                Kind::Preferred => term.weight,
+                Kind::PreferredAnti => -term.weight,
+            };
+            if matches(snapshot, term, self.pod) {
+                self.weights.add(snapshot, &term.topology_key, part, weight);
             }
-            let required = theirs.required.iter().filter(|t| matches(snapshot, t, self.pod));
-            required.for_each(|t| weigh(t, class, self.args.hard_pod_affinity_weight));
         }
         !self.weights.is_empty()
     }

@@ -33,6 +33,14 @@ enum Peers {
 }
 
 impl Peers {
+    fn selectors(&self) -> Vec<&Selector> {
+        match self {
+            Self::Selected(selector) => vec![selector],
+            Self::Owned(_) => Vec::new(),
+            Self::Served(selectors) => selectors.iter().collect(),
+        }
+    }
+
     fn contains(&self, pod: &PodInfo) -> bool {
         match self {
             Self::Selected(selector) => selector.matches(pod.labels()),
@@ -118,14 +126,16 @@ impl<'a> Scope<'a, '_> {
         let (snapshot, pod, constraint) = (self.snapshot, self.pod, self.constraint);
         let every = self.is_every_node();
         let mut pods = Tally::default();
-        for (other, class) in snapshot.topology().classes(|namespace| namespace == pod.namespace()) {
+        let selectors = constraint.peers.selectors();
+        for (other, part) in snapshot.topology().classes(|namespace| namespace == pod.namespace(), &selectors)
+        {
             if other.terminating() || !constraint.peers.contains(other) {
                 continue;
             }
             if every {
-                pods.add(snapshot, &constraint.key, class, 1)
+                pods.add(snapshot, &constraint.key, part, 1)
             } else {
-                pods.add_nodes(snapshot, &constraint.key, class, 1, |node| self.contains(node))
+                pods.add_nodes(snapshot, &constraint.key, part, 1, |node| self.contains(node))
             }
         }
         pods

@@ -46,7 +46,11 @@ pub(super) fn hint(event: &Event, pod: &PendingPod) -> bool {
 impl Plugin for Limits<'_> {
     fn filter(&self, node: &NodeInfo) -> Result<(), Reject> {
         let limit = |driver: &str| self.storage.csi.limit(node.name(), driver);
-        if self.wanted.keys().all(|driver| limit(driver).is_none()) {
+        let Some(lowest) = self.wanted.keys().filter_map(|driver| limit(driver)).min() else { return Ok(()) };
+        // This count is too high if volumes are shared or attached, but it needs no lookup.
+        let claims =
+            node.pods.values().map(|pod| pod.claims.len()).chain(self.wanted.values().map(BTreeSet::len));
+        if claims.sum::<usize>() + self.storage.csi.attachments(node.name()).count() <= lowest {
             return Ok(());
         }
         let mut known = volumes(self.storage, node.pods.values().map(AsRef::as_ref));

@@ -24,7 +24,9 @@ impl State {
 
     /// Handles a ResourceSlice event.
     pub(crate) fn slice(&mut self, change: &Change<ResourceSlice>, now: Duration) {
-        put(&mut self.snapshot.devices_mut().slices, name(change), change);
+        let pools = &mut self.snapshot.devices_mut().pools;
+        change.old.iter().for_each(|slice| pools.set(slice, false));
+        change.new.iter().for_each(|slice| pools.set(slice, true));
         self.on_devices_freed(now);
     }
 

@@ -35,6 +35,12 @@ impl Csi {
         }
     }
 
+    /// The volume of each VolumeAttachment for a node.
+    pub(crate) fn attachments(&self, node: &str) -> impl Iterator<Item = &String> {
+        let from = self.attachments.range([node.to_owned(), String::new(), String::new()]..);
+        from.take_while(move |[other, ..]| other == node).map(|[_, volume, _]| volume)
+    }
+
     /// The maximum number of a driver's volumes on a node, if there is a limit.
     pub(crate) fn limit(&self, node: &str, driver: &str) -> Option<usize> {
         let drivers = &self.nodes.get(node)?.spec.drivers;
@@ -68,9 +74,7 @@ impl Csi {
 impl Storage {
     /// The driver and the ID of each volume that has a VolumeAttachment for the node.
     pub(crate) fn attached(&self, node: &str) -> impl Iterator<Item = (&str, String)> {
-        let from = self.csi.attachments.range([node.to_owned(), String::new(), String::new()]..);
-        let here = from.take_while(move |[other, ..]| other == node);
-        here.filter_map(|[_, volume, _]| identity(self.volumes.get(volume)?))
+        self.csi.attachments(node).filter_map(|volume| identity(self.volumes.get(volume)?))
     }
 
     /// The driver and a unique ID of a claim's volume, even if the volume is not yet provisioned.

@@ -2,10 +2,10 @@
 
 use futures::{StreamExt, stream};
 use http::Method;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use meta::Object;
 use serde_json::{Value, json};
 
-use super::{ACCEPT_METADATA, ACCEPT_METADATA_LIST, Api, Failure, JSON, MERGE_PATCH, meta};
+use super::{ACCEPT_METADATA, ACCEPT_METADATA_LIST, Api, Failure, JSON, MERGE_PATCH};
 use crate::framework::controller::{Key, Resource};
 
 /// Few enough to leave the API server to its other clients.
@@ -47,18 +47,12 @@ impl Api {
 
     /// The names of all objects. They are listed before the first write, because a list's pages expire.
     async fn keys(&self, resource: &Resource) -> Result<Vec<Key>, Failure> {
-        let (mut keys, mut token) = (Vec::new(), String::new());
-        loop {
-            let path = format!("{}?limit=500&continue={token}", resource.collection(""));
-            let list = self.send(Method::GET, &path, JSON, ACCEPT_METADATA_LIST, None).await?;
-            keys.extend(
-                list["items"].as_array().into_iter().flatten().filter_map(meta).map(|one| Key::of_meta(&one)),
-            );
-            match list["metadata"]["continue"].as_str() {
-                None | Some("") => return Ok(keys),
-                Some(next) => token = utf8_percent_encode(next, NON_ALPHANUMERIC).to_string(),
-            }
-        }
+        let mut keys = Vec::new();
+        let add =
+            |page: Vec<Object>| keys.extend(page.iter().map(|one| Key::new(one.namespace(), one.name())));
+        self.each_page(&resource.collection(""), String::new(), ACCEPT_METADATA_LIST, usize::MAX, add)
+            .await?;
+        Ok(keys)
     }
 }
 

@@ -200,6 +200,12 @@ impl FakeServer {
             Question::List { resource, namespace } if resource.kind == "Pod" => {
                 Answer::Metas(self.stores.pods.within(namespace).iter().map(|p| p.metadata.clone()).collect())
             }
+            Question::Versions { resource, namespace } if resource.kind == "Pod" => {
+                let pods = self.stores.pods.within(namespace);
+                let metas = pods.iter().map(|pod| &pod.metadata);
+                let objects = metas.map(|one| (Key::of_meta(one), client::version(one))).collect();
+                Answer::Versions { list: self.version, objects }
+            }
             other => panic!("{other:?}"),
         }
     }

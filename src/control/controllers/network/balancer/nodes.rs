@@ -26,7 +26,7 @@ use meta::{
     },
 };
 
-use super::ports::{Grant, Port, in_use_message, ingress, requested, reserved};
+use super::ports::{Grant, Port, in_use_message, ingress, requested, reserved, with_ports_of};
 use crate::{
     common::{ownership::owner_name, pods, select, slim_pod::Pod},
     framework::{
@@ -87,7 +87,7 @@ fn place_in(family: Family, stores: &Stores, service: &Service, grant: &Grant) -
             placement.conflict = Some(in_use_message(&port, &user));
         }
     }
-    for pod in stores.pods.all() {
+    for pod in with_ports_of(&stores.pods, grant.ports.keys().map(|port| port.number)) {
         let name = pods::node(&pod).unwrap_or_default();
         for port in host_ports(&pod) {
             let (Some(&since), Some(&address)) = (grant.ports.get(&port), nodes.get(name)) else { continue };
@@ -141,8 +141,8 @@ pub(super) fn host_ports(pod: &Pod) -> BTreeSet<Port> {
 /// The external IPs at which other Services have one of the granted ports.
 fn external_ips(stores: &Stores, service: &Service, grant: &Grant) -> Vec<(Arc<Service>, IpAddr, Port)> {
     let mut found = Vec::new();
-    for other in stores.services.all().into_iter().filter(|other| other.metadata.uid != service.metadata.uid)
-    {
+    let all = with_ports_of(&stores.services, grant.ports.keys().map(|port| port.number));
+    for other in all.into_iter().filter(|other| other.metadata.uid != service.metadata.uid) {
         let Some(ips) = other.spec.as_ref().and_then(|spec| spec.external_ips.as_ref()) else { continue };
         for port in requested(&other).iter().filter(|port| grant.ports.contains_key(*port)) {
             found.extend(ips.iter().filter_map(|ip| Some((other.clone(), ip.parse().ok()?, port.clone()))));

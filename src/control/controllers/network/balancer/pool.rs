@@ -11,7 +11,7 @@ use std::{
     sync::Arc,
 };
 
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::core::v1::{Node, Service};
 use meta::network::{Family, service_families};
 use meta::rules::hosts::Published;
 use meta::rules::load_balancer::{AddressRange, DEFAULT_POOL, assigned};
@@ -21,7 +21,11 @@ use super::{
     nodes::is_local,
     ports::{POOL_CLASS, Port, class, ingress, is_ours, requested},
 };
-use crate::framework::{controller::Key, store::Stores};
+use crate::framework::{
+    controller::Key,
+    indexes::{ingress_addresses, node_addresses},
+    store::{Index, Stores},
+};
 
 /// The prefixes of MetalLB's annotations: the current one, and the one that older manifests have.
 const PREFIXES: [&str; 2] = ["metallb.io", "metallb.universe.tf"];
@@ -64,12 +68,28 @@ impl Pool {
         is_ours(service) && class(service).map_or(by_default, |class| class == POOL_CLASS)
     }
 
+    /// Whether a Service gets the nodes' addresses.
+    pub(super) fn leaves_to_nodes(&self, service: &Service) -> bool {
+        is_ours(service) && !self.serves(service)
+    }
+
     /// The assignments of a Service that the pool serves, in the order of its families.
     pub(super) fn assign(&self, stores: &Stores, service: &Service) -> Vec<Assignment> {
         let key = Key::of_meta(&service.metadata);
+        let among =
+            |services, nodes: Vec<_>, family| self.assign_all(stores, services, &nodes, family).remove(&key);
+        // Only the users of its address decide whether a Service keeps it.
+        let kept = |family| {
+            let own = assigned(service).into_iter().find(|address| Family::of(*address) == family)?;
+            let text = own.to_string();
+            let users = [Index::Address, Index::ForeignAddress].map(|index| stores.services.by(index, &text));
+            among(users.concat(), stores.nodes.by(Index::ForeignAddress, &text), family)
+                .filter(|one| *one == Ok(own))
+        };
+        let chosen = |family| among(stores.services.by(Index::Balanced, ""), stores.nodes.all(), family);
         self.families(service)
             .into_iter()
-            .filter_map(|family| self.assign_all(stores, family).remove(&key))
+            .filter_map(|family| kept(family).or_else(|| chosen(family)))
             .collect()
     }
 
@@ -84,16 +104,23 @@ impl Pool {
         if offered.is_empty() { own.into_iter().take(1).collect() } else { offered }
     }
 
-    /// The assignment of each Service that needs an address of this family.
-    fn assign_all(&self, stores: &Stores, family: Family) -> HashMap<Key, Assignment> {
+    /// The assignment of each of these Services that needs an address of this family.
+    fn assign_all(
+        &self,
+        stores: &Stores,
+        services: Vec<Arc<Service>>,
+        nodes: &[Arc<Node>],
+        family: Family,
+    ) -> HashMap<Key, Assignment> {
         let (mut ours, others): (Vec<_>, Vec<_>) =
-            stores.services.all().into_iter().partition(|service| self.serves(service));
+            services.into_iter().partition(|service| self.serves(service));
         ours.retain(|service| self.families(service).contains(&family));
         ours.sort_by_cached_key(|service| {
             let created = service.metadata.creation_timestamp.as_ref().map(|time| time.0);
             (has_new_port(service), created, Key::of_meta(&service.metadata))
         });
-        let mut users = Users { foreign: foreign_addresses(stores, &others), services: BTreeMap::new() };
+        let mut users =
+            Users { foreign: foreign_addresses(stores, &others, nodes), services: BTreeMap::new() };
         let mut found = HashMap::new();
         let mut waiting = Vec::new();
         for service in &ours {
@@ -218,17 +245,22 @@ pub(super) fn published(stores: &Stores) -> Published {
 }
 
 /// The addresses of hosts, and those that other load balancers have assigned.
-fn foreign_addresses(stores: &Stores, others: &[Arc<Service>]) -> HashMap<IpAddr, String> {
+fn foreign_addresses(
+    stores: &Stores,
+    others: &[Arc<Service>],
+    nodes: &[Arc<Node>],
+) -> HashMap<IpAddr, String> {
     let mut found = HashMap::new();
     for service in others.iter().filter(|service| assigned(service).is_empty()) {
-        let addresses = ingress(service).iter().filter_map(|one| one.ip.as_ref()?.parse().ok());
-        found.extend(addresses.map(|ip| (ip, format!("Service {}", Key::of_meta(&service.metadata)))));
+        found.extend(
+            ingress_addresses(service).map(|ip| (ip, format!("Service {}", Key::of_meta(&service.metadata)))),
+        );
     }
     found.extend(published(stores).masters.into_iter().map(|ip| (ip, "the control plane".into())));
-    for node in stores.nodes.all() {
-        let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
-        let addresses = addresses.filter_map(|one| one.address.parse().ok());
-        found.extend(addresses.map(|ip| (ip, format!("node {}", Key::of_meta(&node.metadata).name))));
+    for node in nodes {
+        found.extend(
+            node_addresses(node).map(|ip| (ip, format!("node {}", Key::of_meta(&node.metadata).name))),
+        );
     }
     found
 }

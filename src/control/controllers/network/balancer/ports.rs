@@ -21,7 +21,10 @@ use meta::rules::{
     load_balancer::assigned,
 };
 
-use crate::framework::controller::Key;
+use crate::framework::{
+    controller::Key,
+    store::{Index, Store, Stores},
+};
 
 /// The loadBalancerClass of Services that get the nodes' addresses even if the cluster has a pool.
 pub(super) const CLASS: &str = "trireme.io/node";
@@ -120,6 +123,32 @@ pub(super) fn reserved(service: &Service) -> BTreeMap<Port, Option<Timestamp>> {
     }
 }
 
+/// The pods or Services that want a port of the nodes with one of these numbers, sorted by name.
+pub(super) fn with_ports_of<K: kube::Resource>(
+    store: &Store<K>,
+    numbers: impl Iterator<Item = i32>,
+) -> Vec<Arc<K>> {
+    let found = numbers.flat_map(|number| store.by(Index::Port, &number.to_string()));
+    BTreeMap::from_iter(found.map(|one| (Key::of(&*one), one))).into_values().collect()
+}
+
+/// The Services that decide who gets these ports: those that want one, and in turn the rivals for their other ports.
+pub(super) fn rivals(
+    stores: &Stores,
+    mut open: Vec<i32>,
+    uses_nodes: impl Fn(&Service) -> bool,
+) -> Vec<Arc<Service>> {
+    let mut numbers = BTreeSet::new();
+    while let Some(number) = open.pop() {
+        if numbers.insert(number) {
+            let found = stores.services.by(Index::Port, &number.to_string());
+            let users = found.iter().filter(|one| uses_nodes(one));
+            open.extend(users.flat_map(|one| ports(one)).map(|port| port.port));
+        }
+    }
+    with_ports_of(&stores.services, numbers.into_iter())
+}
+
 /// The ports that a Service may use.
 pub(super) struct Grant {
     /// Each port, with the time at which the Service got it.
@@ -129,15 +158,15 @@ pub(super) struct Grant {
 }
 
 impl Grant {
-    /// Distributes the ports among those of `all` Services that use the nodes, and returns the share of `service`.
+    /// Distributes the ports among those of its [`rivals`] that use the nodes, and returns the share of `service`.
     pub(super) fn of(
         service: &Service,
-        all: &[Arc<Service>],
+        rivals: &[Arc<Service>],
         uses_nodes: impl Fn(&Service) -> bool,
         has_wireguard: bool,
         now: Timestamp,
     ) -> Self {
-        let users = users(all, uses_nodes, has_wireguard);
+        let users = users(rivals, uses_nodes, has_wireguard);
         let key = Key::of_meta(&service.metadata);
         // The API keeps whole seconds.
         let now = Timestamp::from_second(now.as_second()).unwrap_or(now);

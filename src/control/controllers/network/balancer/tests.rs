@@ -102,6 +102,23 @@ fn services_get_the_addresses_of_nodes() {
 }
 
 #[test]
+fn a_change_wakes_only_the_rivals_for_its_ports() {
+    let stores = world(service("web", with_ports(&[80, 443])));
+    load::<Service>(&stores, service("tls", with_ports(&[443, 8443])));
+    load::<Service>(&stores, service("mail", with_ports(&[25])));
+    let check = |change: Change, expect: &[&str]| {
+        let woken = Balancer::default().wake(&stores, &change);
+        assert_eq!(Vec::from_iter(BTreeSet::from_iter(woken.iter().map(|key| &*key.name))), expect);
+    };
+    let put = |object: Value| stores.put(serde_json::from_value::<Service>(object).unwrap());
+    check(put(service("new", with_ports(&[80]))), &["new", "tls", "web"]);
+    check(put(service("new", with_ports(&[25]))), &["mail", "new", "tls", "web"]);
+    check(put(service("new", with_ports(&[26]))), &["mail", "new"]);
+    check(put(service("inner", json!({"spec": {"type": "ClusterIP", "ports": [{"port": 80}]}}))), &["inner"]);
+    check(stores.put(serde_json::from_value::<Pod>(pod("p", "a", json!({}))).unwrap()), &["web"]);
+}
+
+#[test]
 fn local_services_get_nodes_with_ready_or_serving_endpoints() {
     let stores = world(service("web", json!({"spec": {"externalTrafficPolicy": "Local"}})));
     assert_eq!(

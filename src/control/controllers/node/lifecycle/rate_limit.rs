@@ -3,57 +3,41 @@
 //! When many nodes appear to fail at once, the network or the control plane is the likelier cause, and their pods are
 //! still running. Zones and rates follow upstream.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
 
 use super::{State, Timing};
 use crate::{
-    framework::{controller::Context, store::Stores},
-    node::{label, ready},
+    framework::{
+        controller::Context,
+        indexes::{READY, UNREADY},
+        store::{Index, Stores},
+    },
+    node::zone,
 };
 
-const ZONE: &str = "topology.kubernetes.io/zone";
-const REGION: &str = "topology.kubernetes.io/region";
-/// Label of nodes that do not count towards the health of their zone and of the cluster.
-const EXCLUDE_DISRUPTION_LABEL: &str = "node.kubernetes.io/exclude-disruption";
 /// Maximum delay before a node that is waiting for its taint is checked again. The allowed rate can change in
 /// the meantime, because it depends on the other nodes.
 const MAX_RECHECK_DELAY: Duration = Duration::from_secs(10);
 /// Retry delay while waiting for a recent heartbeat from any other node.
 const HEARTBEAT_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-fn zone(node: &Node) -> String {
-    format!("{}:{}", label(node, REGION).unwrap_or_default(), label(node, ZONE).unwrap_or_default())
-}
-
-fn is_ready(node: &Node) -> bool {
-    ready(node) == "True"
-}
-
-fn counted_nodes(stores: &Stores) -> Vec<Arc<Node>> {
-    let mut nodes = stores.nodes.all();
-    nodes.retain(|node| label(node, EXCLUDE_DISRUPTION_LABEL).is_none());
-    nodes
-}
-
 /// Whether no node is ready. No pod is evicted then.
 pub(super) fn is_outage(stores: &Stores) -> bool {
-    let nodes = counted_nodes(stores);
-    !nodes.is_empty() && !nodes.iter().any(|node| is_ready(node))
+    stores.nodes.count_by(Index::Counted, READY) == 0 && stores.nodes.count_by(Index::Counted, UNREADY) > 0
 }
 
 /// Whether this node is ready and no other is.
 pub(super) fn is_only_ready(stores: &Stores, node: &Node) -> bool {
-    let nodes = counted_nodes(stores);
-    let names = nodes.iter().filter(|node| is_ready(node)).map(|node| &node.metadata.name);
-    names.eq([&node.metadata.name])
+    stores.nodes.count_by(Index::Counted, READY) == 1
+        && stores.nodes.any_by(Index::Counted, READY, |one| one.metadata.name == node.metadata.name)
 }
 
 /// Nodes per second that may be tainted in a zone.
-fn rate(timing: &Timing, nodes: &[Arc<Node>], wanted: &str) -> f64 {
-    let members = || nodes.iter().filter(|node| zone(node) == wanted);
-    let (all, down) = (members().count(), members().filter(|node| !is_ready(node)).count());
+fn rate(timing: &Timing, stores: &Stores, zone: &str) -> f64 {
+    let all = stores.nodes.count_by(Index::Zone, zone);
+    let down = stores.nodes.count_by(Index::UnreadyInZone, zone);
     #[allow(clippy::cast_precision_loss)]
     let is_partly_down = down > 2 && down < all && down as f64 / all as f64 >= timing.unhealthy;
     match (is_partly_down, all > timing.large) {
@@ -71,7 +55,8 @@ impl State {
         context: &Context<'_>,
         node: &Node,
     ) -> Result<(), Duration> {
-        let (nodes, zone) = (counted_nodes(context.stores), zone(node));
+        let stores = context.stores;
+        let zone = zone(node);
         let age = |at: Duration| context.uptime.saturating_sub(at);
         // After an outage the nodes return one by one: each gets the whole grace period.
         if let Some(since) = self.outage_ended.map(age).filter(|since| *since < timing.grace) {
@@ -80,15 +65,16 @@ impl State {
         // Nodes that lose contact at the same time become Unknown up to one heartbeat interval apart. Pods
         // with short tolerations would be evicted from the first such node before the outage is recognized.
         // So taint a node only if another node has sent a heartbeat recently.
-        let is_alive = |node: &Arc<Node>| {
+        let is_alive = |node: &Node| {
             let health = node.metadata.name.as_ref().and_then(|name| self.health.get(name));
-            is_ready(node) && health.is_some_and(|health| age(health.seen) <= timing.grace / 2)
+            health.is_some_and(|health| age(health.seen) <= timing.grace / 2)
         };
-        if !nodes.is_empty() && !nodes.iter().any(is_alive) {
+        let has_nodes = [READY, UNREADY].iter().any(|state| stores.nodes.count_by(Index::Counted, state) > 0);
+        if has_nodes && !stores.nodes.any_by(Index::Counted, READY, is_alive) {
             return Err(HEARTBEAT_RETRY_DELAY);
         }
         let pause =
-            Duration::try_from_secs_f64(1.0 / rate(timing, &nodes, &zone)).map_err(|_| MAX_RECHECK_DELAY)?;
+            Duration::try_from_secs_f64(1.0 / rate(timing, stores, &zone)).map_err(|_| MAX_RECHECK_DELAY)?;
         if let Some(since) = self.evicted.get(&zone).copied().map(age).filter(|since| *since < pause) {
             return Err(pause.saturating_sub(since).min(MAX_RECHECK_DELAY));
         }

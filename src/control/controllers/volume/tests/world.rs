@@ -80,7 +80,7 @@ impl World {
     pub(super) fn run_until_idle(&mut self) {
         let controllers: [&dyn Controller; 5] = [
             &Binder { provisions: true, retention: std::time::Duration::from_secs(60) },
-            &protection::Claims,
+            &protection::Claims::default(),
             &protection::Volumes,
             &protection::AttributesClasses,
             &Ephemeral,

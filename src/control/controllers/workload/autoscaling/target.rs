@@ -15,7 +15,7 @@ use super::{
     selectors::Selectors,
 };
 use crate::{
-    common::{select, slim_pod::Pod},
+    common::{by_label, select, slim_pod::Pod},
     framework::{
         controller::{Answer, Context, Key, Question, Target},
         kinds::{self, Unresolved},
@@ -172,7 +172,7 @@ fn pods(
             format!("couldn't convert selector into a corresponding internal selector object: {status}");
         invalid("InvalidSelector", text)
     })?;
-    let mut pods = context.stores.pods.within(&key.namespace);
+    let mut pods = by_label::pods(context.stores, &key.namespace, Some(&select::required(&parsed)));
     pods.retain(|pod| select::satisfies(&parsed, pod.labels()));
     let Some(rivals) = selectors.overlapping(key, &parsed, &pods) else { return Ok(pods) };
     let rivals: Vec<String> = rivals.iter().map(ToString::to_string).collect();

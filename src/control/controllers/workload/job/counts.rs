@@ -20,15 +20,13 @@ use super::{
 use crate::{
     common::{pods, slim_pod::Pod},
     framework::{
-        controller::{Answer, Context, Key, Question, Resource, Target},
+        controller::{Answer, Context, Key, MAX_LISTED, Question, Resource, Target},
         store::version,
     },
 };
 
 /// Maximum size of `uncountedTerminatedPods`, which keeps the status small.
 const MAX_UNCOUNTED: usize = 500;
-/// Maximum number of objects in the answer to a [`Question::List`].
-const PAGE_SIZE: usize = 500;
 
 /// A finished pod that the status does not record yet.
 struct FinishedPod {
@@ -278,7 +276,7 @@ impl Live<'_> {
                 Some(live) => Some(!is_tracked(live)),
                 // A full page is inconclusive. With this many pods, a watch event will soon bring the store
                 // up to date.
-                None => (list.len() < PAGE_SIZE).then_some(true),
+                None => (list.len() < MAX_LISTED).then_some(true),
             },
             _ => None,
         })
