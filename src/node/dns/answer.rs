@@ -19,7 +19,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use hickory_server::proto::rr::rdata::{CNAME, NS, PTR, SOA, SRV, TXT};
 use hickory_server::proto::rr::{Name, RData, Record, RecordType};
 
-use crate::index::{Endpoint, Index, Port, Target};
+use crate::index::{Endpoints, Index, Port, Target};
 use crate::records::Own;
 
 /// TTL of answers, including negative ones, in seconds.
@@ -254,17 +254,12 @@ impl Zone<'_> {
         Answer::Found { records, additional: additional.collect() }
     }
 
-    fn endpoint_services(
-        &self,
-        base: &str,
-        endpoints: &[Endpoint],
-        wanted: &dyn Fn(&Port) -> bool,
-    ) -> Answer {
+    fn endpoint_services(&self, base: &str, endpoints: &Endpoints, wanted: &dyn Fn(&Port) -> bool) -> Answer {
         let mut records = Vec::new();
         let mut additional = Vec::new();
         let mut ports = BTreeSet::new();
         let mut addresses = BTreeSet::new();
-        for endpoint in endpoints {
+        for endpoint in endpoints.iter() {
             let Some(target) = name(&format!("{}.{base}", endpoint.label)) else { continue };
             for port in endpoint.ports.iter().filter(|p| wanted(p)) {
                 if ports.insert((&endpoint.label, port.number)) {

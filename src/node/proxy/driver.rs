@@ -23,6 +23,7 @@ use crate::addresses::{self, Freshness, View};
 use crate::cluster_info::ClusterInfo;
 use crate::endpoints::NodeView;
 use crate::frontends::Frontends;
+use crate::gate::{Gate, Part};
 use crate::guard::guarded_rules;
 use crate::health::{Health, Metrics};
 use crate::hosts::{HostSources, Hosts};
@@ -155,7 +156,7 @@ impl Driver {
     }
 
     /// Runs until dropped. Notifies `restored` whenever it has created a whole table.
-    pub(crate) async fn run(mut self, restored: &Notify) {
+    pub(crate) async fn run(mut self, restored: &Notify, gate: &Gate) {
         let config = &self.config;
         let pods =
             config.options.iter().map(|options| options.cluster_cidr.unwrap_or(options.family.everything()));
@@ -186,12 +187,12 @@ impl Driver {
         // This comes first, because a node behind NAT pings addresses of the pod network.
         routes.prepare().await;
         tokio::join!(
-            self.sync_loop([&replaced, restored]),
+            self.sync_loop([&replaced, restored], gate),
             info.resolve_loop(&changed, period),
             host_ports::report_loop(hosts, &recorder, period),
             probe_nodes(&config, &nodes, routes.tunnel_ends(), &findings),
             join_all(speakers),
-            routes.sync_loop(nodes_and_masters, &nodes_changed, findings.subscribe()),
+            routes.sync_loop(nodes_and_masters, &nodes_changed, findings.subscribe(), gate),
             host_ports::restore_loop(&replaced),
             watch_firewall(period),
         );
@@ -199,12 +200,12 @@ impl Driver {
 
     /// Keeps the Service rules in sync. Notifies `replaced` whenever it has had to recreate the whole table,
     /// because the program that removed the table may have removed other rules too.
-    async fn sync_loop(&mut self, replaced: Listeners<'_>) {
+    async fn sync_loop(&mut self, replaced: Listeners<'_>, gate: &Gate) {
         tokio::join!(self.services.synced(), self.slices.synced(), self.nodes.synced(), self.info.synced());
         let mut findings = self.findings.subscribe();
         loop {
             let started = Instant::now();
-            if !self.sync(replaced).await {
+            if !self.sync(replaced, gate).await {
                 tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;
             }
@@ -220,12 +221,12 @@ impl Driver {
     }
 
     /// Syncs the rules; returns false if the sync must be retried.
-    async fn sync(&mut self, replaced: Listeners<'_>) -> bool {
+    async fn sync(&mut self, replaced: Listeners<'_>, gate: &Gate) -> bool {
         let started = Instant::now();
         let changes = self.metrics.latency.pending_changes();
         let own = self.nodes.get("", &self.config.hostname);
         self.health.node(own.as_deref());
-        let done = self.sync_rules(own.as_deref(), replaced).await;
+        let done = self.sync_rules(own.as_deref(), replaced, gate).await;
         self.metrics.sync.observe(started.elapsed().as_secs_f64());
         if done {
             self.health.updated();
@@ -254,7 +255,7 @@ impl Driver {
         }
     }
 
-    async fn sync_rules(&mut self, own: Option<&Node>, replaced: Listeners<'_>) -> bool {
+    async fn sync_rules(&mut self, own: Option<&Node>, replaced: Listeners<'_>, gate: &Gate) -> bool {
         let nodes = self.nodes.list();
         let services = self.services.list();
         let slices = self.slices.list();
@@ -286,7 +287,11 @@ impl Driver {
         if self.config.proxy_services {
             self.hosts.send_replace(inputs.node.hosts.clone());
         }
+        let has_rules = applied.is_ok() && own.is_some();
         let is_done = self.finish(applied, replaced).await;
+        if has_rules {
+            gate.record_synced(Part::Services);
+        }
         self.last = if is_done { Some((inputs, fully_synced)) } else { None };
         is_done
     }

@@ -95,7 +95,8 @@ pub struct Flags {
     #[arg(long, num_args = 0..=1, default_missing_value = "true", default_value = "true", require_equals = true, action = ArgAction::Set)]
     pub enforce_network_policy: bool,
     /// Trireme only: file in which the proxy lists the pods whose NetworkPolicies are enforced, for the kubelet's
-    /// flag of the same name. It must be in a directory that a reboot clears, such as /run.
+    /// flag of the same name. It is created once Services and routes work. It must be in a directory that a reboot
+    /// clears, such as /run.
     #[arg(long)]
     pub network_policy_gate_file: Option<PathBuf>,
     /// Trireme only: after a failure, start again instead of exiting, and keep the reason in this file meanwhile. The

@@ -9,6 +9,7 @@
 //!
 //! Invariants:
 //! - A connection to a Service reaches a ready endpoint or is refused.
+//! - A new node becomes Ready only after its node ports answer (`gate`).
 //! - An endpoint gets no new connections once it is removed from its EndpointSlice, or its node is silent.
 //! - No Service gets a port that a host needs at one of its addresses (`hosts`, `guard`).
 //! - Machines outside the cluster reach pods only at published ports (`guard`, `boot`).
@@ -29,6 +30,7 @@ mod endpoints;
 mod exec;
 mod flags;
 mod frontends;
+mod gate;
 mod guard;
 mod health;
 mod host_ports;
@@ -74,6 +76,7 @@ pub use crate::conntrack::clean;
 pub use crate::endpoints::NodeView;
 pub use crate::flags::{Config, Flags};
 pub use crate::frontends::Frontends;
+use crate::gate::Gate;
 pub use crate::guard::guard;
 pub use crate::hosts::{HostSources, Hosts};
 pub use crate::nft::{Applied, KernelTable, drops_forwarded, validate};
@@ -184,7 +187,8 @@ async fn run_once(flags: Flags, stop: &CancellationToken) -> Result<(), Error> {
     if let Err(error) = guard_after_boot(&config).await {
         tracing::warn!(%error, "cannot close the pod network to other machines before the API answers");
     }
-    remove_unwanted_tables(&config).await?;
+    let gate = Gate::new(config.gate.clone());
+    remove_unwanted_tables(&config, &gate).await?;
     let mut registry = serve::metrics::registry();
     client::register(&mut registry);
     let health = health::Health::new();
@@ -207,23 +211,22 @@ async fn run_once(flags: Flags, stop: &CancellationToken) -> Result<(), Error> {
                 client::connect(&path, "kube-proxy").await.map_err(|source| Error::Client { source })?;
             let _ = flags.failure_file.as_ref().map(std::fs::remove_file);
             let mut tasks = JoinSet::new();
-            let health = health.clone();
             let metrics = metrics.clone();
             let recorder = client::Recorder::new(&client, "kube-proxy", &config.hostname, &mut tasks);
             let driver = driver::Driver::new(
                 config.clone(),
                 &client,
                 &mut tasks,
-                health,
+                health.clone(),
                 metrics.clone(),
                 recorder.clone(),
             );
             let enforcer = config.enforce_network_policy.then(|| {
-                policy::Enforcer::new(&config, &client, &mut tasks, driver.nodes(), metrics, recorder)
+                policy::Enforcer::new(&config, &client, &mut tasks, driver.nodes(), &gate, metrics, recorder)
             });
             let enforced = futures::future::OptionFuture::from(enforcer.map(|one| one.run(&has_policies)));
             tokio::select! {
-                _ = futures::future::join(driver.run(&restored), enforced) => return Ok(()),
+                _ = futures::future::join(driver.run(&restored, &gate), enforced) => return Ok(()),
                 () = client::wait_for_renewal(&path) => {}
             }
         }
@@ -234,10 +237,10 @@ async fn run_once(flags: Flags, stop: &CancellationToken) -> Result<(), Error> {
 }
 
 /// Removes tables left by an earlier run with different flags.
-async fn remove_unwanted_tables(config: &Config) -> Result<(), Error> {
+async fn remove_unwanted_tables(config: &Config, gate: &Gate) -> Result<(), Error> {
     if !config.enforce_network_policy {
         nft::remove(policy::table_families(&config.families()), policy::TABLE).await?;
-        policy::Gate(config.gate.clone()).open();
+        gate.open();
     }
     if config.proxy_services {
         return nft::remove(config.families(), base_chains::POD_TABLE).await;

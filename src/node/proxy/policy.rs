@@ -9,7 +9,6 @@
 //! is dropped while a selected pod of this node has no address.
 
 mod blocks;
-mod gate;
 mod plan;
 mod pod;
 mod ports;
@@ -29,12 +28,12 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
 pub use blocks::NodeAddresses;
-pub(crate) use gate::Gate;
 pub(crate) use plan::TABLE;
 pub use plan::{LocalNode, plan};
 pub use pod::Pod;
 
 use crate::flags::Config;
+use crate::gate::Gate;
 use crate::health::Metrics;
 use crate::nft::{Applied, remove};
 use crate::tables::Tables;
@@ -75,6 +74,7 @@ impl Enforcer {
         client: &Client,
         tasks: &mut JoinSet<()>,
         (nodes, changed): (Informer<Node>, Arc<Notify>),
+        gate: &Gate,
         metrics: Metrics,
         recorder: Recorder,
     ) -> Self {
@@ -87,15 +87,14 @@ impl Enforcer {
                     tell.notify_one();
                 }
             });
-        let (name, gate) = (config.hostname.clone(), Gate(config.gate.clone()));
         Self {
             kube,
-            name,
+            name: config.hostname.clone(),
             sync_period: config.sync_period,
             families: config.families(),
             pods: config.options.iter().filter_map(|options| options.cluster_cidr).collect(),
             services: config.service_cidr,
-            gate,
+            gate: gate.clone(),
             policies,
             nodes,
             changed,

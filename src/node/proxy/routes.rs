@@ -22,6 +22,7 @@ use k8s_openapi::api::core::v1::Node;
 use meta::network::{Family, internal_ip, node_addresses, pod_cidr};
 use tokio::sync::{Notify, watch};
 
+use crate::gate::{Gate, Part};
 use crate::liveness::Findings;
 use crate::masters::{self, Entry};
 use crate::netlink::ROUTE_PROTOCOL;
@@ -139,6 +140,7 @@ impl Routes {
         hosts: impl Fn() -> F,
         changed: &Notify,
         mut findings: watch::Receiver<Findings>,
+        gate: &Gate,
     ) {
         if self.tunnels.standby.is_none() {
             ip::remove_rules(STANDBY, STANDBY).await;
@@ -149,7 +151,15 @@ impl Routes {
             if let Some(wireguard) = &mut self.wireguard {
                 wireguard.record_silent(&findings.borrow_and_update().silent);
             }
-            let synced = self.sync(&hosts().await).await;
+            let hosts = hosts().await;
+            let synced = self.sync(&hosts).await;
+            // Also after a failure, because one bad route must not keep all pods from starting.
+            if hosts
+                .iter()
+                .any(|host| host.metadata.name.as_ref() == Some(&self.own) && !masters::is_entry(host))
+            {
+                gate.record_synced(Part::Routes);
+            }
             let failure = synced.as_ref().err().map(ToString::to_string);
             match synced {
                 Ok(count @ 1..) => tracing::info!(count, "changed routes"),

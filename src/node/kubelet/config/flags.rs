@@ -90,8 +90,8 @@ pub struct Flags {
     /// Directory for the IP allocations of the host-local CNI plugin (Trireme only).
     #[arg(long, default_value = "/var/lib/cni/networks")]
     pub cni_data_dir: PathBuf,
-    /// File in which kube-proxy lists the pods whose NetworkPolicies it enforces. Containers of other pods do not start
-    /// (Trireme only).
+    /// File in which kube-proxy lists the pods whose NetworkPolicies it enforces. Containers of other pods do not start,
+    /// and the node does not become Ready before the file exists (Trireme only).
     #[arg(long)]
     pub network_policy_gate_file: Option<PathBuf>,
     /// File from which to read the boot ID that the node reports, instead of /proc/sys/kernel/random/boot_id.

@@ -46,9 +46,9 @@ fn working_set(one: &cri::ContainerStats) -> u64 {
     number(one.memory.as_ref().and_then(|memory| memory.working_set_bytes.as_ref())).unwrap_or(0)
 }
 
-/// The working set of all pods: that of their cgroup, or else the sum over the running containers.
-async fn pods_working_set(context: &Context, pods: &[Snapshot]) -> Option<u64> {
-    if let Some(used) = context.cgroups.working_set(&context.config.cgroups.all()) {
+/// The memory that all pods need: that of their cgroup, or else the working sets of the running containers.
+async fn pods_memory(context: &Context, pods: &[Snapshot]) -> Option<u64> {
+    if let Some(used) = context.cgroups.needed_memory(&context.config.cgroups.all()) {
         return Some(used);
     }
     let sample = context.samples.last(context.runtime.as_ref()).await.ok()?;
@@ -65,10 +65,10 @@ pub(super) async fn observe(context: &Context, pods: &[Snapshot]) -> (Observatio
     let images = images.as_deref().map_or(root.as_path(), Path::new);
     let device = |path: &Path| std::fs::metadata(path).ok().map(|found| found.dev());
     let disks = if device(images) == device(root) { Disks::One } else { Disks::Two };
-    let memory = usage::memory().map(|memory| (memory.total.saturating_sub(memory.working), memory.total));
+    let memory = usage::memory().map(|memory| (memory.total.saturating_sub(memory.needed), memory.total));
     let all = machine::enforceable(&context.config, &context.capacity);
     let all = u64::try_from(units(Some(&all), "memory")).unwrap_or(0);
-    let of_pods = pods_working_set(context, pods).await.map(|used| (all.saturating_sub(used), all));
+    let of_pods = pods_memory(context, pods).await.map(|used| (all.saturating_sub(used), all));
     let processes = usage::processes().map(|(max, present)| (max.saturating_sub(present), max));
     let found = [
         (Signal::Memory, memory),
@@ -189,7 +189,7 @@ fn measure_pod(
     let group = context.config.cgroups.pod(qos(&spec(pod)), uid(pod));
     add_unlinked(context, snapshot, &group, &mut used);
     let of_containers = || used.containers.values().map(|one| one.memory).sum();
-    used.memory = context.cgroups.working_set(&group).unwrap_or_else(of_containers);
+    used.memory = context.cgroups.needed_memory(&group).unwrap_or_else(of_containers);
     used.processes = context.cgroups.processes(&group).unwrap_or(0);
     used
 }

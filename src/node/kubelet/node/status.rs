@@ -2,7 +2,7 @@
 //!
 //! The status is sent when it changes or the report period has passed, as a patch of the kubelet's own fields.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -36,6 +36,7 @@ const SLOW_POLL_INTERVAL: Duration = Duration::from_secs(2);
 const INVENTORY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The Ready message of a node that has just registered.
 const STARTING_MESSAGE: &str = "container runtime status check may not have completed yet";
+const NO_PROXY_MESSAGE: &str = "kube-proxy has not set up Services and routes yet: see its log on this node";
 
 /// The annotation without which the controller manager attaches no volumes to the node.
 const ATTACHES: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
@@ -274,7 +275,8 @@ pub(crate) async fn run(context: &Context, kube: &kube::Client, changed: &tokio:
         }
         context.health.set_network(cni::enable_forwarding(&context.config));
         let answer = context.runtime.status().await;
-        let trouble = context.health.record_runtime_status(&answer);
+        let for_proxy = awaited_proxy(context.config.policy_gate.as_deref(), context.node().as_deref());
+        let trouble = context.health.record_runtime_status(&answer).or(for_proxy.map(String::from));
         if answer.is_ok()
             && due
             && let Ok(Ok(found)) = tokio::time::timeout(INVENTORY_TIMEOUT, inventory(context)).await
@@ -298,7 +300,8 @@ pub(crate) async fn run(context: &Context, kube: &kube::Client, changed: &tokio:
             }
         }
         let calm = SLOW_POLL_INTERVAL.min(context.config.status_update);
-        let pause = if context.health.has_failed_check() { FAST_POLL_INTERVAL } else { calm };
+        let pause =
+            if context.health.has_failed_check() || for_proxy.is_some() { FAST_POLL_INTERVAL } else { calm };
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
             () = changed.notified() => {}
@@ -306,6 +309,15 @@ pub(crate) async fn run(context: &Context, kube: &kube::Client, changed: &tokio:
             () = context.csi.in_use.changed.notified() => {}
         }
     }
+}
+
+/// The reason why a node that is not Ready must still wait for kube-proxy. One that is Ready stays so, because its
+/// pods would leave their Services.
+fn awaited_proxy(gate: Option<&Path>, node: Option<&Node>) -> Option<&'static str> {
+    let mut conditions =
+        node.and_then(|node| node.status.as_ref()?.conditions.as_ref()).into_iter().flatten();
+    let is_ready = conditions.any(|one| one.type_ == "Ready" && one.status == "True");
+    (!is_ready && !gate?.exists()).then_some(NO_PROXY_MESSAGE)
 }
 
 /// Records the Events for the changes of the Node since `announced`.

@@ -16,6 +16,8 @@ pub(crate) struct Memory {
     pub(crate) used: u64,
     /// The working set: used memory without inactive page cache.
     pub(crate) working: u64,
+    /// The working set without the active page cache that is clean and not mapped, which the kernel can drop too.
+    pub(crate) needed: u64,
     /// Anonymous memory (RSS).
     pub(crate) resident: u64,
 }
@@ -30,7 +32,10 @@ fn memory_in(meminfo: &str) -> Option<Memory> {
     let bytes = |key: &str| bytes_in(meminfo, key).unwrap_or(0);
     let (total, resident) = (bytes_in(meminfo, "MemTotal:")?, bytes("AnonPages:"));
     let used = resident + bytes("Cached:") + bytes("Buffers:");
-    Some(Memory { total, used, working: used.saturating_sub(bytes("Inactive(file):")), resident })
+    let working = used.saturating_sub(bytes("Inactive(file):"));
+    let clean =
+        bytes("Active(file):").saturating_sub(bytes("Dirty:") + bytes("Writeback:") + bytes("Mapped:"));
+    Some(Memory { total, used, working, needed: working.saturating_sub(clean), resident })
 }
 
 /// The file system statistics of a path, in the format of `/stats/summary`.
@@ -85,8 +90,11 @@ mod tests {
     #[test]
     fn kernel_memory_is_not_in_the_working_set() {
         let meminfo = "MemTotal: 1000 kB\nMemFree: 100 kB\nBuffers: 20 kB\nCached: 300 kB\nSwapCached: 0 kB\n\
-            Inactive(file): 120 kB\nAnonPages: 400 kB\nSlab: 180 kB\n";
-        let Memory { total, used, working, resident } = memory_in(meminfo).unwrap();
-        assert_eq!([total, used, working, resident].map(|bytes| bytes / 1024), [1000, 720, 600, 400]);
+            Inactive(file): 120 kB\nAnonPages: 400 kB\nSlab: 180 kB\nActive(file): 150 kB\nDirty: 10 kB\nMapped: 40 kB\n";
+        let Memory { total, used, working, needed, resident } = memory_in(meminfo).unwrap();
+        assert_eq!(
+            [total, used, working, needed, resident].map(|bytes| bytes / 1024),
+            [1000, 720, 600, 500, 400]
+        );
     }
 }

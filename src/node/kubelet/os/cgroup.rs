@@ -155,9 +155,9 @@ impl Cgroups {
         stats::enable_io_accounting(&self.directories(path));
     }
 
-    /// The working set of a cgroup: its memory without inactive page cache.
-    pub(crate) fn working_set(&self, path: &str) -> Option<u64> {
-        stats::usage(&self.directories(path)).map(|usage| usage.working_set)
+    /// The memory of a cgroup without the page cache that the kernel can drop.
+    pub(crate) fn needed_memory(&self, path: &str) -> Option<u64> {
+        stats::usage(&self.directories(path)).map(|usage| usage.needed)
     }
 
     /// The memory usage of a container; the pod's QoS class need not be known.

@@ -3,6 +3,7 @@
 //! Invariants:
 //! - A verdict is sent only when a threshold is reached; a probe that could not be run does not count.
 //! - Readiness and liveness probes start after the startup probe has succeeded.
+//! - Until its first success, a readiness probe also runs between its periods. Only a success of such a run counts.
 
 pub mod handlers;
 mod tls;
@@ -167,6 +168,12 @@ fn seconds(value: Option<i32>, default: u64) -> Duration {
     Duration::from_secs(value.and_then(|value| u64::try_from(value).ok()).unwrap_or(default))
 }
 
+/// The pause before an early readiness probe. It grows with the wait, so a container that never becomes ready ends up
+/// with its period. A command costs far more than a request, and runs less often.
+fn early_pause(waited: Duration, is_command: bool) -> Duration {
+    (waited / 20).max(Duration::from_millis(100)) * if is_command { 4 } else { 1 }
+}
+
 impl ProbeWorker {
     async fn run(self: Arc<Self>, report: impl Fn(Event)) {
         self.initial_delay().await;
@@ -174,16 +181,27 @@ impl ProbeWorker {
         let mut interval = tokio::time::interval_at(Instant::now(), period);
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut thresholds = Thresholds::new(&self.probe);
+        let mut waiting_since = (self.kind == ProbeType::Readiness).then(Instant::now);
         loop {
-            interval.tick().await;
+            let pause = waiting_since.map(|since| early_pause(since.elapsed(), self.probe.exec.is_some()));
+            let is_early =
+                tokio::time::timeout(pause.unwrap_or(Duration::MAX), interval.tick()).await.is_err();
             let begun = Instant::now();
             let outcome = unpaused(uid(&self.pod), Box::pin(self.probe_once())).await;
-            self.record_failure_event(&outcome);
             let fine = match outcome {
                 Outcome::Success(_) | Outcome::Warning(_) => Some(true),
                 Outcome::Failed(_) => Some(false),
                 Outcome::Unknown(_) => None,
             };
+            if is_early {
+                if fine != Some(true) {
+                    continue;
+                }
+                // A higher `successThreshold` still takes whole periods.
+                interval.reset();
+            }
+            waiting_since.take_if(|_| fine == Some(true));
+            self.record_failure_event(&outcome);
             self.series.record(fine, begun.elapsed());
             let Some(fine) = fine.and_then(|fine| thresholds.count(fine)) else { continue };
             let verdict = self.kind.verdict(fine, self.probe.termination_grace_period_seconds);

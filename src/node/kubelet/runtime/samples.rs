@@ -165,7 +165,7 @@ pub(crate) mod tests {
 
     #[test]
     fn dockers_working_set_is_replaced() {
-        let usage = Usage { total: 90, working_set: 10, rss: Some(7) };
+        let usage = Usage { total: 90, working_set: 10, needed: 8, rss: Some(7) };
         let samples = Samples::new(Box::new(move |uid, id| ((uid, id) == ("u", "a")).then_some(usage)));
         let check = |id: &str, total: Option<u64>| {
             let mut stats = stats(id, Some((1, 80)));

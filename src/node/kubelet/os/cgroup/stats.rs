@@ -23,6 +23,8 @@ pub(crate) struct Usage {
     pub(crate) total: u64,
     /// The total without inactive page cache.
     pub(crate) working_set: u64,
+    /// The working set without the active page cache that is clean and not mapped, which the kernel can drop too.
+    pub(crate) needed: u64,
     pub(crate) rss: Option<u64>,
 }
 
@@ -144,8 +146,20 @@ pub(super) fn usage(directories: &[PathBuf]) -> Option<Usage> {
             read("memory.current").or_else(|| read("memory.usage_in_bytes"))?.trim().parse().ok()?;
         let parts = read("memory.stat")?;
         let part = |v1, v2| value(&parts, v1).or_else(|| value(&parts, v2));
-        let cached = part("total_inactive_file", "inactive_file").unwrap_or(0);
-        Some(Usage { total, working_set: total.saturating_sub(cached), rss: part("total_rss", "anon") })
+        let bytes = |(v1, v2)| part(v1, v2).unwrap_or(0);
+        let working_set = total.saturating_sub(bytes(("total_inactive_file", "inactive_file")));
+        let busy = [
+            ("total_dirty", "file_dirty"),
+            ("total_writeback", "file_writeback"),
+            ("total_mapped_file", "file_mapped"),
+        ];
+        let clean = bytes(("total_active_file", "active_file")).saturating_sub(busy.map(bytes).iter().sum());
+        Some(Usage {
+            total,
+            working_set,
+            needed: working_set.saturating_sub(clean),
+            rss: part("total_rss", "anon"),
+        })
     })
 }
 

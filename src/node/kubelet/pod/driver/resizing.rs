@@ -59,7 +59,7 @@ fn failure(message: String) -> Failure {
 fn below_usage_error(context: &Context, spec: &PodSpec, group: &str, changes: &[Change]) -> Option<String> {
     let check = |what: &str, limit: i64, group: &str| {
         let limit = u64::try_from(limit).ok().filter(|limit| *limit > 0)?;
-        let used = context.cgroups.working_set(group).filter(|used| *used > limit)?;
+        let used = context.cgroups.needed_memory(group).filter(|used| *used > limit)?;
         Some(format!("attempting to set {what} memory limit ({limit}) below current usage ({used})"))
     };
     let staying = || changes.iter().filter(|change| !change.restart);

@@ -1,6 +1,6 @@
 //! The life of a pod on a real containerd: start, probes, logs, metrics, restart, adoption and deletion.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::Pod;
 use kubelet::{Driver, context::Context, manager::Manager, pod::cri_config::container};
@@ -8,7 +8,8 @@ use serde_json::json;
 
 use crate::fake_runtime::Fake;
 use crate::support::{
-    Kubelet, TIMEOUT, api::Api, context, context_at, machine::Machine, output, until, until_runtime_is_ready,
+    Kubelet, TIMEOUT, api::Api, context, context_at, events::Events, machine::Machine, output, until,
+    until_runtime_is_ready,
 };
 
 fn web() -> Pod {
@@ -90,6 +91,29 @@ async fn pod_lifecycle_on_containerd() {
 
     kubelet.delete(&context, &api, "web").await;
     assert!(context.runtime.list_containers(None).await.unwrap().is_empty());
+    kubelet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
+async fn readiness_is_noticed_between_periods_without_events() {
+    let machine = Machine::start();
+    let api = Arc::new(Api::default());
+    let mut context = context(&machine, &api);
+    let events = Events::of(&mut context).await;
+    until_runtime_is_ready(&context).await;
+    let pod = json!({
+        "metadata": {"name": "web", "namespace": "default", "uid": "11111111-2222-3333-4444-666666666666"},
+        "spec": {"nodeName": "t1", "terminationGracePeriodSeconds": 0, "containers": [{
+            "name": "web", "image": "test.local/box:1", "command": ["sleep", "1000"],
+            "readinessProbe": {"exec": {"command": ["sh", "-c", "printf x >>/runs; grep xxxx /runs"]}, "periodSeconds": 600}}]}
+    });
+    let kubelet = Kubelet::start(&context, vec![api.put(serde_json::from_value(pod).unwrap())]);
+    until("the fourth probe has made the pod ready", TIMEOUT, || is_ready(&api)).await;
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert_eq!(output(&context, &id(&api), &["cat", "/runs"]).await, "xxxx");
+    assert_eq!(events.warnings("Unhealthy").len(), 1, "only the regular probe has an Event");
+    kubelet.delete(&context, &api, "web").await;
     kubelet.stop().await;
 }
 

@@ -25,7 +25,7 @@ const FORBIDDEN: [(&str, &str, &str); 6] = [
     ("a", "node", "[fd00:244:0:1::1]:7006"),
 ];
 const ALLOWED: (&str, &str, &str) = ("b", "out", "10.90.0.99:7000");
-const LISTING: &str = "iptables-legacy -t security -S; ip6tables-legacy -t security -S";
+const LISTING: &str = "iptables-legacy --wait -t security -S; ip6tables-legacy --wait -t security -S";
 
 fn read<T: serde::de::DeserializeOwned>(value: Value) -> Arc<T> {
     Arc::new(serde_json::from_value(value).unwrap())
@@ -404,14 +404,14 @@ fn a_stopped_proxys_pods_stay_closed_without_a_time_limit() {
 #[ignore = "needs root"]
 fn the_rules_are_written_once_and_removed_without_those_of_others() {
     let world = dual_stack();
-    let foreign = "iptables-legacy -t security -A INPUT -i other -j DROP";
+    let foreign = "iptables-legacy --wait -t security -A INPUT -i other -j DROP";
     shell(&world, "node", foreign);
     let before = world.output("node", LISTING);
     start(&world);
     let written = world.output("node", LISTING);
     let mut backstop = start(&world);
     assert_eq!(world.output("node", LISTING), written);
-    shell(&world, "node", &format!("iptables-legacy -t security -F; {foreign}"));
+    shell(&world, "node", &format!("iptables-legacy --wait -t security -F; {foreign}"));
     sync(&world, &mut backstop, Some(true));
     assert_eq!(world.output("node", LISTING), written);
 
