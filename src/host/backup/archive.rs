@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use ::encryption::Offline;
 use bytes::Bytes;
 use host_base::{Error, Result, os::files, waiting::retry_blocking};
 use host_config::setup::Setup;
@@ -19,6 +20,7 @@ use tokio::runtime::Handle;
 use crate::{
     encryption, file,
     folder::{Folder, backups},
+    spool::Spool,
 };
 
 /// How far the archive may lag behind.
@@ -78,9 +80,14 @@ impl Archive {
         )
     }
 
-    /// The `wanted` keys at a moment, with their values as they are stored.
-    pub fn keys(&self, moment: &Moment, wanted: impl Fn(&str) -> bool) -> Result<Stored> {
-        moment.keys(self.scratch.0.path(), wanted).map_err(Error::api("read the archive"))
+    /// The keys at a moment. They must be dropped before the archive is read again.
+    pub fn keys(&self, moment: &Moment) -> Result<Keys> {
+        moment.keys(self.scratch.0.path()).map(Keys).map_err(Error::api("read the archive"))
+    }
+
+    /// A spool on the store's disk. It outlasts the archive.
+    pub fn spool(&self) -> Result<Spool> {
+        Spool::new(self.scratch.0.path())
     }
 
     /// Calls `visit` for each change since a moment, with its time, its key, and its value unless it is a deletion.
@@ -97,9 +104,8 @@ impl Archive {
         }
     }
 
-    /// Decrypts values with the current keys, and with those that were in use at a moment. A value that none of them
-    /// decrypts stays as it is.
-    pub fn decrypt(&self, moment: &Moment, stored: Stored, handle: &Handle) -> Result<Stored> {
+    /// The current encryption keys, and those that were in use at a moment.
+    pub fn decryptor<'a>(&self, moment: &Moment, handle: &'a Handle) -> Result<Decryptor<'a>> {
         let entries = self.folder.entries()?;
         let backups = backups(&entries);
         let older = encryption::backups_around(&backups, moment.time).iter().filter_map(|backup| {
@@ -107,18 +113,49 @@ impl Archive {
             file::encryption(&authorities).map(str::to_owned)
         });
         let configs = fs::read_to_string(&self.encryption).into_iter().chain(older);
-        let Some(config) = configs.reduce(|config, older| encryption::merge_configs(&config, &older)) else {
-            return Ok(stored);
-        };
-        decrypt(&config, stored, self.scratch.0.path(), handle)
+        match configs.reduce(|config, older| encryption::merge_configs(&config, &older)) {
+            Some(config) => Decryptor::new(&config, self.scratch.0.path(), handle),
+            None => Ok(Decryptor { providers: Offline::default(), handle }),
+        }
+    }
+}
+
+/// The keys of the store at a moment.
+pub struct Keys(history::Keys);
+
+impl Keys {
+    /// The `wanted` keys in order, with their values as they are stored, which are read one at a time.
+    pub fn values(&self, wanted: impl Fn(&str) -> bool) -> impl Iterator<Item = Result<(String, Bytes)>> {
+        self.0.values(wanted).map(|found| found.map_err(Error::api("read the archive")))
+    }
+}
+
+/// The providers of an EncryptionConfiguration.
+pub struct Decryptor<'a> {
+    providers: Offline,
+    handle: &'a Handle,
+}
+
+impl<'a> Decryptor<'a> {
+    /// The configuration is written to the private directory `scratch`.
+    fn new(config: &str, scratch: &Path, handle: &'a Handle) -> Result<Self> {
+        let file = scratch.join(pki::ENCRYPTION_CONFIG_FILE);
+        pki::write(&file, config, pki::Mode::Secret)?;
+        let _runtime = handle.enter();
+        Ok(Self { providers: Offline::new(&file).map_err(Error::Refused)?, handle })
+    }
+
+    /// A value that no provider decrypts stays as it is.
+    pub fn decrypt(&self, key: &str, value: Bytes) -> Bytes {
+        self.handle.block_on(self.providers.decrypt(key, value))
     }
 }
 
 /// Decrypts values with an EncryptionConfiguration, which is written to the private directory `scratch`.
 pub fn decrypt(config: &str, stored: Stored, scratch: &Path, handle: &Handle) -> Result<Stored> {
-    let file = scratch.join(pki::ENCRYPTION_CONFIG_FILE);
-    pki::write(&file, config, pki::Mode::Secret)?;
-    handle.block_on(::encryption::decrypt(file, stored)).map_err(Error::Refused)
+    let decryptor = Decryptor::new(config, scratch, handle)?;
+    let decrypt = |(key, value): (String, Bytes)| (key.clone(), decryptor.decrypt(&key, value));
+    Ok(stored.into_iter().map(decrypt).collect())
 }
 
 /// Creates a private directory in `parent`, which the returned file locks. Removes those of killed runs, because

@@ -49,8 +49,7 @@ pub(super) type Outcome<T = ()> = std::result::Result<T, Fault>;
 /// Creates a directory for checking a backup of `size` bytes, beside the first of `places` that has enough space.
 pub(super) fn scratch(places: &[&Path], size: u64) -> Result<TempDir> {
     let needed = size.saturating_mul(3).saturating_add(STORE_BYTES);
-    let has_space = |disk: Disk| disk.free >= disk.reserve().saturating_add(needed);
-    let place = places.iter().find(|place| has_space(Disk::of(place))).ok_or_else(|| {
+    let place = places.iter().find(|place| Disk::of(place).can_spare(needed)).ok_or_else(|| {
         Error::Refused(format!(
             "neither the backups' nor the store's file system has {} MB to spare",
             needed >> 20

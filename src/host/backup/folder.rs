@@ -252,6 +252,11 @@ impl Disk {
         (self.total / 10).min(2 << 30)
     }
 
+    /// Whether the reserve stays free after `bytes` more were written.
+    pub(super) fn can_spare(self, bytes: u64) -> bool {
+        self.free >= self.reserve().saturating_add(bytes)
+    }
+
     /// Half of `percent` of the file system, in bytes: backups get one half, the archive the other.
     pub(crate) fn half_share(self, percent: u8) -> u64 {
         self.total / 200 * u64::from(percent)

@@ -43,6 +43,7 @@ pub mod round;
 pub mod schedule;
 pub mod shared;
 pub mod source;
+pub mod spool;
 #[cfg(test)]
 mod tests;
 

@@ -180,10 +180,11 @@ impl Recovery {
     pub fn read(&self, prefixes: &[&str]) -> Result<(archive::Stored, Lineage)> {
         let scratch = self.scratch();
         let wanted = |key: &str| prefixes.iter().any(|prefix| key.starts_with(prefix)) || key == member::KEY;
-        let found = match &self.moment {
-            Some(moment) => moment.keys(scratch, wanted),
-            None => raft::backup::history::snapshot_keys(&scratch.join("store.db"), scratch, wanted),
+        let keys = match &self.moment {
+            Some(moment) => moment.keys(scratch),
+            None => history::Keys::of_snapshot(&scratch.join("store.db"), scratch),
         };
+        let found = keys.and_then(|keys| keys.values(wanted).collect::<std::result::Result<Vec<_>, _>>());
         let mut found = found.map_err(Error::api("read the saved store"))?;
         let ledger = found.extract_if(.., |(key, _)| *key == member::KEY).next();
         let ledger = ledger.and_then(|(_, value)| serde_json::from_slice::<Ledger>(&value).ok());

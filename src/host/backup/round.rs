@@ -219,7 +219,7 @@ impl Round {
     fn save(&self, history: &str, handle: &Handle) -> Result<String> {
         let has_space = || {
             let disk = self.folder.disk();
-            if disk.free >= disk.reserve() {
+            if disk.can_spare(0) {
                 return Ok(());
             }
             Err(Error::Refused(format!(

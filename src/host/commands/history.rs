@@ -3,13 +3,14 @@
 use std::{collections::BTreeMap, num::NonZeroUsize, path::PathBuf};
 
 use backup::{
-    archive::{self, Archive},
+    archive::{self, Archive, Decryptor},
     source::parse_past_time,
+    spool::Spooled,
 };
-use host_base::{Error, Result};
+use bytes::Bytes;
+use host_base::{Error, Result, print};
 use jiff::Timestamp;
-use raft::backup::history::Moment;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::runtime::Handle;
 use undo::{
     history::{
@@ -65,6 +66,19 @@ pub enum Format {
     Name,
 }
 
+impl Format {
+    /// The texts before, between and after the objects.
+    fn delimiters(self) -> [&'static str; 3] {
+        match self {
+            Self::Yaml => ["", "---\n", ""],
+            Self::Json => {
+                ["{\n  \"apiVersion\": \"v1\",\n  \"kind\": \"List\",\n  \"items\": [\n", ",\n", "\n  ]\n}\n"]
+            }
+            Self::Name => [""; 3],
+        }
+    }
+}
+
 pub(crate) fn history(flags: &HistoryFlags, handle: &Handle) -> Result<String> {
     if flags.at.is_none() && flags.objects.iter().any(|selector| selector.name.is_none()) {
         return Err(Error::Refused(
@@ -73,33 +87,52 @@ pub(crate) fn history(flags: &HistoryFlags, handle: &Handle) -> Result<String> {
     }
     let archive = Archive::open(&archive::master()?, flags.encryption_provider_config.as_deref())?;
     let moment = archive.moment(flags.at.or(flags.since))?;
-    let (mut names, mut keys) = (Names::builtin(), BTreeMap::new());
-    for (key, value) in archive.keys(&moment, |key| flags.may_select(key) || key.starts_with(DEFINITIONS))? {
-        if key.starts_with(DEFINITIONS) {
-            names.define(&value);
-        }
-        keys.extend(
-            flags.may_select(&key).then(|| (key, Writes { before: Some(value), ..Writes::default() })),
-        );
-    }
+    let decryptor = archive.decryptor(&moment, handle)?;
+    let keys = archive.keys(&moment)?;
+    let mut names = Names::builtin();
+    keys.values(|key| key.starts_with(DEFINITIONS))
+        .try_for_each(|found| found.map(|(_, value)| names.define(&value)))?;
     if flags.at.is_some() {
-        decrypt(&archive, &moment, &mut keys, handle)?;
-        return objects(flags, &names, &keys, moment.time);
+        let mut printer = Printer { flags, count: 0 };
+        for found in keys.values(|key| flags.may_select(key)) {
+            let (key, value) = found?;
+            let object = parse(&decryptor, &key, value).filter(|object| flags.selects(&names, object));
+            object.into_iter().try_for_each(|object| printer.print(&shown(object)))?;
+        }
+        return printer.finish(moment.time);
     }
+    let spool = archive.spool()?;
+    let mut all = BTreeMap::new();
+    for found in keys.values(|key| flags.may_select(key)) {
+        let (key, value) = found?;
+        all.insert(key, Writes { before: Some(spool.add(&value)?), ..Writes::default() });
+    }
+    drop(keys);
     let gap = archive.changes(&moment, |time, key, value| {
         value.filter(|_| key.starts_with(DEFINITIONS)).into_iter().for_each(|value| names.define(value));
-        if flags.may_select(key) {
-            keys.entry(key.to_owned()).or_default().push(time, value, flags.limit.get());
+        if flags.may_select(key)
+            && let Ok(value) = value.map(|value| spool.add(value)).transpose()
+        {
+            all.entry(key.to_owned()).or_default().push(time, value, flags.limit.get());
         }
     });
+    spool.check()?;
     gap.iter().for_each(|why| eprintln!("warning: later changes are unknown: {why}"));
-    decrypt(&archive, &moment, &mut keys, handle)?;
-    let all: Vec<String> =
-        keys.iter().filter_map(|(key, writes)| changes(flags, &names, key, writes, moment.time)).collect();
-    if all.is_empty() {
+    let mut separator = "";
+    for (key, writes) in &all {
+        let read = |value: &Spooled| Ok(parse(&decryptor, key, value.read()?));
+        let versions = writes.before.iter().chain(writes.latest.iter().flat_map(|(_, value)| value));
+        let any = versions.map(read).find_map(Result::transpose).transpose()?;
+        if let Some(object) = any.filter(|object| flags.selects(&names, object)) {
+            print(&(separator.to_owned() + &line(&title(&object, true))))?;
+            print_changes(writes, read, moment.time)?;
+            separator = "\n";
+        }
+    }
+    if separator.is_empty() {
         Err(flags.not_found(&format!("since {:.0}", moment.time)))
     } else {
-        Ok(all.join("\n"))
+        Ok(String::new())
     }
 }
 
@@ -132,44 +165,37 @@ impl HistoryFlags {
     }
 }
 
-fn decrypt(
-    archive: &Archive,
-    moment: &Moment,
-    keys: &mut BTreeMap<String, Writes>,
-    handle: &Handle,
-) -> Result<()> {
-    let stored = keys
-        .iter_mut()
-        .flat_map(|(key, writes)| writes.values_mut().map(|value| (key.clone(), value.clone())));
-    let plain = archive.decrypt(moment, stored.collect(), handle)?;
-    keys.values_mut().flat_map(Writes::values_mut).zip(plain).for_each(|(value, (_, plain))| *value = plain);
-    Ok(())
-}
-
-/// The object in a stored value. Warns about a value that is still encrypted.
-fn parse(key: &str, value: &[u8]) -> Option<Value> {
+/// The object in a stored value. Warns about a value that stays encrypted.
+fn parse(decryptor: &Decryptor<'_>, key: &str, value: Bytes) -> Option<Value> {
+    let value = decryptor.decrypt(key, value);
     if value.starts_with(b"k8s") {
         eprint!("{}", line(&format!("warning: a value of {key} is left out: {UNREADABLE}")));
     }
-    serde_json::from_slice(value).ok()
+    serde_json::from_slice(&value).ok()
 }
 
-/// The text for `--at`.
-fn objects(
-    flags: &HistoryFlags,
-    names: &Names,
-    keys: &BTreeMap<String, Writes>,
-    time: Timestamp,
-) -> Result<String> {
-    let all = keys.iter().filter_map(|(key, writes)| parse(key, writes.before.as_ref()?));
-    let all: Vec<Value> =
-        all.filter(|object| flags.selects(names, object)).map(|object| shown(&object)).collect();
-    let yaml = |object| serde_saphyr::to_string(object).map_err(Error::api("print an object as YAML"));
-    match flags.output {
-        _ if all.is_empty() => Err(flags.not_found(&format!("at {time:.0}"))),
-        Format::Yaml => Ok(all.iter().map(yaml).collect::<Result<Vec<_>>>()?.join("---\n")),
-        Format::Json => Ok(format!("{:#}\n", json!({"apiVersion": "v1", "kind": "List", "items": all}))),
-        Format::Name => Ok(all.iter().map(|object| line(&title(object, flags.all_namespaces))).collect()),
+/// Prints the objects of `--at`, one at a time.
+struct Printer<'a> {
+    flags: &'a HistoryFlags,
+    count: usize,
+}
+
+impl Printer<'_> {
+    fn print(&mut self, object: &Value) -> Result<()> {
+        let [start, separator, _] = self.flags.output.delimiters();
+        let text = match self.flags.output {
+            Format::Yaml => serde_saphyr::to_string(object).map_err(Error::api("print an object as YAML"))?,
+            Format::Json => format!("    {object:#}").replace('\n', "\n    "),
+            Format::Name => line(&title(object, self.flags.all_namespaces)),
+        };
+        self.count += 1;
+        print(&[if self.count == 1 { start } else { separator }, &text].concat())
+    }
+
+    /// Returns the end of the text.
+    fn finish(self, time: Timestamp) -> Result<String> {
+        let [.., end] = self.flags.output.delimiters();
+        if self.count == 0 { Err(self.flags.not_found(&format!("at {time:.0}"))) } else { Ok(end.into()) }
     }
 }
 
@@ -180,30 +206,24 @@ fn title(object: &Value, with_namespace: bool) -> String {
     }
 }
 
-/// The text for the writes of a key; `None` if its object is not selected.
-fn changes(
-    flags: &HistoryFlags,
-    names: &Names,
-    key: &str,
+/// Prints the writes of a key. `read` gives `None` for a value that stays encrypted, which is left out.
+fn print_changes(
     writes: &Writes,
+    read: impl Fn(&Spooled) -> Result<Option<Value>>,
     since: Timestamp,
-) -> Option<String> {
-    let mut old = writes.before.as_ref().and_then(|value| parse(key, value));
-    let readable = writes.latest.iter().filter_map(|(time, value)| match value {
-        Some(value) => Some((*time, Some(parse(key, value)?))),
-        None => Some((*time, None)),
-    });
-    let versions: Vec<(Timestamp, Option<Value>)> = readable.collect();
-    let any = old.iter().chain(versions.iter().filter_map(|(_, version)| version.as_ref())).next();
-    let mut text = line(&title(any.filter(|object| flags.selects(names, object))?, true));
+) -> Result<()> {
+    let mut old = writes.before.as_ref().map(&read).transpose()?.flatten();
     if writes.omitted > 0 {
-        text += &format!("{} earlier changes are left out: see --limit\n", writes.omitted);
+        print(&format!("{} earlier changes are left out: see --limit\n", writes.omitted))?;
     } else if old.is_some() {
-        text += &format!("{since:.3}  existed\n");
+        print(&format!("{since:.3}  existed\n"))?;
     }
-    for (time, new) in versions {
-        text += &diff::describe(time, old.as_ref(), new.as_ref());
-        old = new;
+    for (time, value) in &writes.latest {
+        let new = value.as_ref().map(&read).transpose()?.flatten();
+        if new.is_some() == value.is_some() {
+            print(&diff::describe(*time, old.as_ref(), new.as_ref()))?;
+            old = new;
+        }
     }
-    Some(text)
+    Ok(())
 }

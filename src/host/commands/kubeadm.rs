@@ -9,6 +9,7 @@ pub(crate) mod kubeadm_dir;
 pub(crate) mod kubelets;
 pub(crate) mod plan;
 pub(crate) mod report;
+pub(crate) mod snapshot_file;
 pub(crate) mod static_pods;
 #[cfg(test)]
 mod tests;

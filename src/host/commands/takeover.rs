@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use backup::spool::Spool;
 use cluster::{
     addons::built_in,
     api::{self, connect_to},
@@ -37,7 +38,7 @@ use machine::{
         unfinished::{self, Job},
     },
 };
-use raft::backup::{EtcdSnapshot, NewMember};
+use raft::backup::{EtcdKey, EtcdSnapshot, NewMember};
 use tokio::runtime::Handle;
 
 use crate::{
@@ -50,6 +51,7 @@ use crate::{
         kubelets,
         plan::OldCluster,
         report::{Report, format_list},
+        snapshot_file,
         static_pods::{self, ETCD, ETCD_CLIENTS},
         way_back,
     },
@@ -189,9 +191,11 @@ impl Takeover<'_> {
     fn prepare(&self, job: &Job) -> Result<Option<Setup>> {
         let Self { flags, steps, .. } = self;
         let mut report = Report::new(&flags.without);
-        let (snapshot, data) = steps.step("the old cluster's data", |_| self.read(&mut report))?;
+        let spool = Spool::new(&snapshot_file::temporary_dir())?;
+        let (snapshot, data) = steps.step("the old cluster's data", |_| self.read(&spool, &mut report))?;
         let plan =
             steps.step("checks", |_| self.plan(&OldCluster::new(&self.folder, &data), &data, &mut report))?;
+        spool.check()?;
         steps::print(&summary(&plan, &snapshot, &data, &report))?;
         let unchanged = |error: Error| Error::Refused(format!("{error}\nNothing was changed."));
         report.ensure_no_blockers().map_err(unchanged)?;
@@ -201,6 +205,7 @@ impl Takeover<'_> {
         steps.step("consent", |progress| preflight::changes(&plan.setup, flags.consent, progress))?;
         // A running etcd is read again, once nothing writes to it.
         let earlier = flags.snapshot.is_some().then_some((snapshot, data));
+        drop(spool);
         job.begin()?;
         let saved = steps.step("a copy of /etc/kubernetes", |_| way_back::prepare(&plan.setup));
         if let Err(error) = saved.and_then(|()| self.replace(&plan, earlier)) {
@@ -223,27 +228,15 @@ impl Takeover<'_> {
         self.flags.encryption_config.clone().or_else(|| self.folder.file("--encryption-provider-config"))
     }
 
-    /// Reads the snapshot file or the running etcd. The snapshot gets the keys and values to import.
-    fn read(&self, report: &mut Report) -> Result<(EtcdSnapshot, Data)> {
-        let mut snapshot = match &self.flags.snapshot {
-            Some(file) => EtcdSnapshot::parse(&fs::read(file).map_err(Error::file("read", file))?.into())
-                .map_err(|why| Error::Refused(format!("{} {why}", file.display())))?,
+    /// Reads the snapshot file or the running etcd.
+    fn read(&self, spool: &Spool, report: &mut Report) -> Result<(EtcdSnapshot, Data)> {
+        let snapshot = match &self.flags.snapshot {
+            Some(file) => snapshot_file::read(file)?,
             None => self
                 .handle
                 .block_on(async { self.folder.etcd(&self.flags.etcd).connect().await?.snapshot().await })?,
         };
-        if !snapshot.keys.iter().any(|one| one.key == "/registry/namespaces/kube-system") {
-            return Err(Error::Refused("this etcd holds no Kubernetes cluster below /registry".into()));
-        }
-        let stored = snapshot.keys.iter().map(|one| (one.key.clone(), one.value.clone())).collect();
-        let converted = self.handle.block_on(encryption::import(self.encryption(), stored));
-        let converted = converted.map_err(|why| {
-            Error::Refused(format!(
-                "cannot use the EncryptionConfiguration (--encryption-config names another): {why}"
-            ))
-        })?;
-        let data = Data::new(snapshot.keys.iter().map(|one| one.key.as_str()), converted, report);
-        snapshot.keys.retain_mut(|one| data.value(&one.key).map(|value| one.value = value.clone()).is_some());
+        let data = Data::convert(&snapshot, self.encryption().as_deref(), spool, report, self.handle)?;
         Ok((snapshot, data))
     }
 
@@ -372,17 +365,18 @@ impl Takeover<'_> {
         steps.step("stop the old control plane", |progress| {
             handle.block_on(static_pods::stop(ETCD_CLIENTS, progress))
         })?;
-        let (snapshot, _) = match earlier {
+        let (snapshot, data) = match earlier {
             Some(read) => read,
             None => steps.step("the old cluster's final data", |progress| {
                 handle.block_on(async {
                     self.folder.etcd(&self.flags.etcd).connect().await?.wait_until_idle(progress).await
                 })?;
                 let mut report = Report::new(&self.flags.without);
-                self.read(&mut report).and_then(|read| report.ensure_no_blockers().map(|()| read))
+                let read = self.read(&Spool::new(&snapshot_file::temporary_dir())?, &mut report)?;
+                report.ensure_no_blockers().map(|()| read)
             })?,
         };
-        steps.step("the store", |_| import(snapshot, setup))?;
+        steps.step("the store", |_| import(snapshot, data, setup))?;
         steps.step("stop etcd", |progress| handle.block_on(static_pods::stop(ETCD, progress)))?;
         let changes = &Changes::new(DryRun::default(), steps);
         node::prepare_kernel(setup, changes)?;
@@ -434,7 +428,7 @@ fn check_servers(servers: &[IpAddr], port: u16, endpoint: &str, report: &mut Rep
 
 /// Writes the data of the store's first member. They are built inside the store's folder, because that may be a
 /// mount point or a link, which cannot be replaced.
-fn import(snapshot: EtcdSnapshot, Setup { cluster, host }: &Setup) -> Result<()> {
+fn import(snapshot: EtcdSnapshot, data: Data, Setup { cluster, host }: &Setup) -> Result<()> {
     let (peer, store) = (url(host.address, 2380), &host.paths.store);
     let built = store.join("import");
     let member = NewMember {
@@ -444,7 +438,8 @@ fn import(snapshot: EtcdSnapshot, Setup { cluster, host }: &Setup) -> Result<()>
         initial_advertise_peer_urls: vec![peer],
         ..NewMember::alone(built.clone())
     };
-    snapshot.import(member).map_err(Error::api("import the data"))?;
+    let value = |one: &EtcdKey| data.value(&one.key).map_err(std::io::Error::other);
+    snapshot.import(member, value).map_err(Error::api("import the data"))?;
     fs::set_permissions(store, fs::Permissions::from_mode(0o700))
         .and_then(|()| fs::rename(built.join("member"), store.join("member")))
         .and_then(|()| fs::remove_dir(&built))

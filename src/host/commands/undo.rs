@@ -1,6 +1,10 @@
 //! `trireme undo`: shows what was deleted or changed in a namespace since a time, and brings it back.
 
-use std::{collections::BTreeMap, io::IsTerminal, path::PathBuf};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::IsTerminal,
+    path::PathBuf,
+};
 
 use backup::{
     archive::{self, Archive},
@@ -9,10 +13,10 @@ use backup::{
 use cluster::api::connect;
 use host_base::{Error, Result, Steps, consent, print};
 use jiff::Timestamp;
-use serde_json::Value;
 use tokio::runtime::Handle;
 use undo::{
     cluster::{Cluster, Outcome},
+    held::Held,
     later::{self, Version},
     object::{Id, is_terminating, text},
     past::{self, Past},
@@ -62,8 +66,9 @@ struct Findings {
 pub(crate) fn undo(flags: &UndoFlags, steps: &Steps, handle: &Handle) -> Result<String> {
     let setup = archive::master()?;
     let archive = Archive::open(&setup, flags.encryption_provider_config.as_deref())?;
+    let spool = archive.spool()?;
     let Past { objects, unreadable, later, gap } =
-        past::read(&archive, &flags.namespace, flags.since, handle)?;
+        past::read(&archive, &flags.namespace, flags.since, &spool, handle)?;
     // The scratch directory has the encryption keys, and the question below may wait for long.
     drop(archive);
     let last = later.iter().filter_map(|(id, versions)| Some((id.clone(), versions.last()?.value.clone())));
@@ -71,9 +76,10 @@ pub(crate) fn undo(flags: &UndoFlags, steps: &Steps, handle: &Handle) -> Result<
     let cluster = handle.block_on(async {
         let client = connect(&setup.host.paths.admin_conf()).await?;
         let mut cluster = Cluster::discover(client, &flags.namespace, &state).await?;
-        cluster.read(&mut state).await.map(|()| cluster)
+        cluster.read(&mut state, &spool).await.map(|()| cluster)
     })?;
     let findings = compare(flags, &cluster, state, &later);
+    spool.check()?;
     let unknown = unreadable
         .iter()
         .map(|key| format!("{key}: no encryption key of this master or its backups decrypts it"));
@@ -133,10 +139,10 @@ fn compare(
     flags: &UndoFlags,
     cluster: &Cluster,
     mut state: State,
-    later: &BTreeMap<Id, Vec<Version<Value>>>,
+    later: &BTreeMap<Id, Vec<Version<Held>>>,
 ) -> Findings {
-    let choice = |object: &Value| {
-        flags.only.iter().map(|word| cluster.choice(word, object)).max().unwrap_or(Selection::Included)
+    let choice = |object: &Held| {
+        flags.only.iter().map(|word| cluster.choice(word, object.head())).max().unwrap_or(Selection::Included)
     };
     let selected = |state: &State| plan(state, |id| state.past.get(id).map_or(Selection::Excluded, choice));
     let refusal = refusal(flags, cluster, &state);
@@ -144,10 +150,12 @@ fn compare(
     let mut missed = later::missed(later, &state);
     missed.retain(|id, _| state.last.contains_key(*id));
     state.past.extend(missed.iter().map(|(id, version)| ((*id).clone(), version.value.clone())));
-    let mut steps = selected(&state);
+    let mut steps = if missed.is_empty() { Vec::new() } else { selected(&state) };
     steps.retain(|step| step.action != Action::Skip && missed.contains_key(&step.id));
+    let places: BTreeMap<&Id, usize> = steps.iter().map(|step| &step.id).zip(0..).collect();
     let group = |(time, ids): (Timestamp, Vec<&Id>)| {
-        let rows: Vec<&Step> = steps.iter().filter(|step| ids.contains(&&step.id)).collect();
+        let in_order: BTreeSet<usize> = ids.iter().map(|id| places[id]).collect();
+        let rows: Vec<&Step> = in_order.into_iter().map(|place| &steps[place]).collect();
         let command = report::line(&report::command(&flags.namespace, time, &ids));
         format!("{}  with: {command}\n", report::table(&rows))
     };
@@ -161,12 +169,13 @@ fn compare(
 fn refusal(flags: &UndoFlags, cluster: &Cluster, state: &State) -> Option<String> {
     let UndoFlags { namespace, since, .. } = flags;
     let is_idle = |word: &&String| {
-        state.past.values().all(|object| cluster.choice(word, object) == Selection::Excluded)
+        state.past.values().all(|object| cluster.choice(word, object.head()) == Selection::Excluded)
     };
     let id = Id::core("Namespace", namespace);
-    match state.past.get(&id) {
+    match state.past.get(&id).map(Held::head) {
         None => {
-            let later = state.last.get(&id).map(|later| text(later, "/metadata/creationTimestamp"));
+            let later = state.last.get(&id).map(Held::value);
+            let later = later.as_ref().map(|later| text(later, "/metadata/creationTimestamp"));
             Some(format!(
                 "the namespace {namespace:?} did not exist at {since:.0}: choose a time between its creation{} and the \
                  mistake",
@@ -198,7 +207,8 @@ fn format_findings(flags: &UndoFlags, findings: &Findings) -> String {
         text +=
             &format!("Created {scope}, and then deleted or changed. These need a later time:\n\n{missed}");
     }
-    let is_imminent = |step: &Step| flags.yes && planned.iter().any(|planned| planned.id == step.id);
+    let planned: BTreeSet<&Id> = planned.iter().map(|step| &step.id).collect();
+    let is_imminent = |step: &Step| flags.yes && planned.contains(&step.id);
     text + &report::urgent(&Vec::from_iter(protections.iter().filter(|step| !is_imminent(step))))
 }
 

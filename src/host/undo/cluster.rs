@@ -5,24 +5,29 @@ use std::{
     time::Duration,
 };
 
+use backup::spool::Spool;
 use host_base::{Error, Result};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::APIResource;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{APIResource, ListMeta};
 use kube::{
     Client,
     api::{GetParams, ListParams},
     core::Request,
 };
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde_json::{Value, json, value::RawValue};
 use volume_manager::kubelet::{Directory, directory};
 
 use super::{
-    object::{CLAIM, Id, Objects, VOLUME, items, owners, text},
+    held::{Held, Objects},
+    object::{CLAIM, Id, VOLUME, owners, text},
     state::{Selection, State},
     volumes,
 };
 
 /// The timeout for asking a kubelet whether a local volume's directory exists.
 pub(super) const KUBELET_TIMEOUT: Duration = Duration::from_secs(3);
+/// A page of the largest objects has about 30 MB.
+const PAGE_OBJECTS: u32 = 20;
 /// The kinds that are listed even if the past has none, because they decide whether data are at risk.
 const STORAGE_KINDS: [&str; 2] = [CLAIM, VOLUME];
 
@@ -35,6 +40,15 @@ pub struct Cluster {
     served: BTreeMap<String, Vec<APIResource>>,
     /// The `apiVersion`s that cannot be discovered or listed, with the reasons.
     pub failures: BTreeMap<String, String>,
+}
+
+/// A page of a list, whose items are parsed one at a time.
+#[derive(Deserialize)]
+struct Page<'a> {
+    #[serde(default)]
+    metadata: ListMeta,
+    #[serde(borrow)]
+    items: Option<Vec<&'a RawValue>>,
 }
 
 pub(super) type BuiltRequest = std::result::Result<http::Request<Vec<u8>>, kube::core::request::Error>;
@@ -50,7 +64,7 @@ impl Cluster {
     /// Uses API discovery to find the resources for the kinds of the archived objects in `state`.
     pub async fn discover(client: Client, namespace: &str, state: &State) -> Result<Self> {
         client.apiserver_version().await.map_err(Error::api("reach the API"))?;
-        let archived = state.past.values().chain(state.last.values());
+        let archived = state.past.values().chain(state.last.values()).map(Held::head);
         let typed = archived.flat_map(|object| owners(object).iter().chain([object]));
         let (mut served, mut failures) = (BTreeMap::new(), BTreeMap::new());
         for version in typed.map(|value| text(value, "/apiVersion")).chain(["v1"]).collect::<BTreeSet<_>>() {
@@ -118,14 +132,22 @@ impl Cluster {
     }
 
     /// Adds the live objects to `state`. Archived objects whose kind cannot be listed are removed from it.
-    pub async fn read(&mut self, state: &mut State) -> Result<()> {
+    pub async fn read(&mut self, state: &mut State, spool: &Spool) -> Result<()> {
         let kind = |one: &Value| (text(one, "/apiVersion").to_owned(), text(one, "/kind").to_owned());
         let storage = STORAGE_KINDS.map(core);
-        let kinds: BTreeSet<_> =
-            state.past.values().chain(state.last.values()).chain(&storage).map(kind).collect();
+        let kinds: BTreeSet<_> = state
+            .past
+            .values()
+            .chain(state.last.values())
+            .map(Held::head)
+            .chain(&storage)
+            .map(kind)
+            .collect();
         for (version, kind) in kinds {
             let typed = json!({"apiVersion": version, "kind": kind});
-            match self.list(&typed).await {
+            let listed = self.list(&typed, spool).await;
+            spool.check()?;
+            match listed {
                 Ok(objects) => state.live.extend(objects),
                 Err(why) if storage.contains(&typed) => {
                     return Err(Error::Refused(format!(
@@ -147,28 +169,40 @@ impl Cluster {
     }
 
     /// The objects of a kind; none if the kind is not served.
-    async fn list(&self, typed: &Value) -> Outcome<Objects> {
+    async fn list(&self, typed: &Value, spool: &Spool) -> Outcome<Objects> {
         let Ok(collection) = self.collection(typed) else {
             let failure = self.failures.get(text(typed, "/apiVersion"));
             return failure.map_or(Ok(Objects::new()), |why| Err(why.clone()));
         };
-        let list = self.call(collection.list(&ListParams::default())).await.map_err(error_message)?;
-        let with_type = |item: &Value| {
+        let hold = |item: &RawValue| {
+            let mut item: Value = serde_json::from_str(item.get()).map_err(|error| error.to_string())?;
             // The items of a built-in list do not repeat their type.
-            let mut item = item.clone();
             (item["apiVersion"], item["kind"]) = (typed["apiVersion"].clone(), typed["kind"].clone());
-            (Id::of(&item), item)
+            let json = spool.add(item.to_string().as_bytes()).map_err(|error| error.with_cause())?;
+            Outcome::Ok((Id::of(&item), Held::new(&item, json)))
         };
-        Ok(items(&list, "/items").iter().map(with_type).collect())
+        let mut objects = Objects::new();
+        let mut params = ListParams::default().limit(PAGE_OBJECTS);
+        loop {
+            let request = collection.list(&params).map_err(|error| error.to_string())?;
+            let body = self.client.request_text(request).await.map_err(error_message)?;
+            let page: Page<'_> = serde_json::from_str(&body).map_err(|error| error.to_string())?;
+            objects.extend(page.items.into_iter().flatten().map(hold).collect::<Outcome<Vec<_>>>()?);
+            match page.metadata.continue_.as_deref().unwrap_or_default() {
+                "" => return Ok(objects),
+                token => params = params.continue_token(token),
+            }
+        }
     }
 
     /// Asks the kubelets whether they have the namespace's local snapshots, and its volumes that are no longer bound.
     async fn directories(&self, state: &State) -> BTreeMap<String, bool> {
         let is_bound =
-            |id: &Id| state.live.get(id).is_some_and(|live| text(live, "/status/phase") == "Bound");
+            |id: &Id| state.live.get(id).is_some_and(|live| text(&live.value(), "/status/phase") == "Bound");
         let unbound = state.past.iter().chain(&state.last).filter(|(id, _)| id.is_storage() && !is_bound(id));
-        let folders: BTreeMap<_, _> =
-            unbound.filter_map(|(id, volume)| Some((id.name.clone(), volumes::location(volume)?))).collect();
+        let folders: BTreeMap<_, _> = unbound
+            .filter_map(|(id, volume)| Some((id.name.clone(), volumes::location(&volume.value())?)))
+            .collect();
         let ask = |(name, at): (String, _)| async move {
             match tokio::time::timeout(KUBELET_TIMEOUT, directory(&self.client, &at)).await.ok()?.ok()? {
                 Directory::Present | Directory::Kept => Some((name, true)),

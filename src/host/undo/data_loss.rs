@@ -5,6 +5,7 @@ use std::ops::Range;
 use serde_json::Value;
 
 use super::{
+    held::{Held, of_kind},
     object::{CLAIM, Id, items, keys, owners, text},
     state::State,
 };
@@ -39,7 +40,7 @@ pub(super) fn caused_by(past: &Value, state: &State) -> Option<Loss> {
         let text = format!("DELETES DATA: scaling down deletes the claims {}", claims.join(", "));
         return Some(Loss { text, has_claims: true });
     }
-    let live = state.present(&id)?;
+    let live = &state.present(&id)?.value();
     if id.is_custom() {
         return shrinks(&past["spec"], &live["spec"], "").then(|| by_operator(&id, state));
     }
@@ -62,7 +63,7 @@ fn scaled_away<'a>(set: &Value, count: i64, state: &'a State) -> Vec<&'a str> {
         return Vec::new();
     }
     let id = Id::of(set);
-    let running = state.present(&id).map_or(0..0, |live| ordinals(live, replicas(live)));
+    let running = state.present(&id).map(Held::value).map_or(0..0, |live| ordinals(&live, replicas(&live)));
     // A set that is restored adopts the pods that its deletion has left.
     let is_removed = |ordinal: i64| {
         let pod = Id::core("Pod", &format!("{}-{ordinal}", id.name));
@@ -81,16 +82,17 @@ fn scaled_away<'a>(set: &Value, count: i64, state: &'a State) -> Vec<&'a str> {
 /// with it.
 fn autoscaled_away<'a>(scaler: &Value, state: &'a State) -> Vec<&'a str> {
     let minimum = |scaler: &Value| scaler["spec"]["minReplicas"].as_i64().unwrap_or(1);
-    let is_lowered = state.present(&Id::of(scaler)).is_none_or(|live| minimum(scaler) < minimum(live));
+    let is_lowered =
+        state.present(&Id::of(scaler)).is_none_or(|live| minimum(scaler) < minimum(&live.value()));
     let count =
         if is_lowered { minimum(scaler) } else { scaler["spec"]["maxReplicas"].as_i64().unwrap_or(1) };
     let target = Id::of_owner(&scaler["spec"]["scaleTargetRef"]);
     let sets = state.present(&target).into_iter().chain(state.past.get(&target));
-    sets.map(|set| scaled_away(set, count, state)).max_by_key(Vec::len).unwrap_or_default()
+    sets.map(|set| scaled_away(&set.value(), count, state)).max_by_key(Vec::len).unwrap_or_default()
 }
 
 fn claims(state: &State) -> impl Iterator<Item = &Id> {
-    state.live.keys().filter(|id| id.builtin() == CLAIM && state.present(id).is_some())
+    of_kind(&state.live, "", CLAIM).map(|(id, _)| id).filter(|id| state.present(id).is_some())
 }
 
 /// Whether the field `key` of a custom resource's spec had fewer members in the past.
@@ -110,10 +112,9 @@ fn shrinks(past: &Value, live: &Value, key: &str) -> bool {
 /// StatefulSet.
 fn by_operator(id: &Id, state: &State) -> Loss {
     let is_owned = |object: &Value| owners(object).iter().any(|owner| Id::of_owner(owner) == *id);
-    let has_claims =
-        state.live.iter().filter(|(_, object)| is_owned(object)).any(|(id, object)| {
-            id.builtin() == CLAIM || !items(object, "/spec/volumeClaimTemplates").is_empty()
-        });
+    let has_claims = state.live.iter().filter(|(_, object)| is_owned(object.head())).any(|(id, object)| {
+        id.builtin() == CLAIM || !items(&object.value(), "/spec/volumeClaimTemplates").is_empty()
+    });
     Loss { text: "MAY DELETE DATA: its operator scales it down".into(), has_claims }
 }
 

@@ -7,7 +7,7 @@ pub mod names;
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
+use backup::spool::Spooled;
 use jiff::Timestamp;
 use serde_json::Value;
 
@@ -21,31 +21,25 @@ const SECRET_FIELDS: [&str; 3] = ["/data", "/stringData", "/metadata/annotations
 #[derive(Debug, Default)]
 pub struct Writes {
     /// The value before the first of them; `None` if there was none.
-    pub before: Option<Bytes>,
+    pub before: Option<Spooled>,
     /// Their times and values, oldest first. A deletion has no value.
-    pub latest: VecDeque<(Timestamp, Option<Bytes>)>,
+    pub latest: VecDeque<(Timestamp, Option<Spooled>)>,
     /// The number of earlier writes.
     pub omitted: usize,
 }
 
 impl Writes {
-    pub fn push(&mut self, time: Timestamp, value: Option<&Bytes>, limit: usize) {
-        // The copy frees the archive's buffer.
-        self.latest.push_back((time, value.map(|value| Bytes::copy_from_slice(value))));
+    pub fn push(&mut self, time: Timestamp, value: Option<Spooled>, limit: usize) {
+        self.latest.push_back((time, value));
         if self.latest.len() > limit {
             self.before = self.latest.pop_front().and_then(|(_, value)| value);
             self.omitted += 1;
         }
     }
-
-    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut Bytes> {
-        self.before.iter_mut().chain(self.latest.iter_mut().filter_map(|(_, value)| value.as_mut()))
-    }
 }
 
 /// The object as it may be shown: without its managed fields, and without the values of a Secret.
-pub fn shown(object: &Value) -> Value {
-    let mut object = object.clone();
+pub fn shown(mut object: Value) -> Value {
     set(&mut object, "/metadata/managedFields", None);
     if Id::of(&object) == Id::core("Secret", &Id::of(&object).name) {
         for pointer in SECRET_FIELDS {
@@ -67,9 +61,10 @@ mod tests {
     fn only_the_latest_writes_are_kept_with_the_value_before_them() {
         let mut writes = Writes::default();
         for value in [Some("a"), Some("b"), None, Some("c")] {
-            writes.push(Timestamp::UNIX_EPOCH, value.map(Bytes::from).as_ref(), 2);
+            writes.push(Timestamp::UNIX_EPOCH, value.map(|text| bytes::Bytes::from(text).into()), 2);
         }
         assert_eq!((writes.omitted, writes.latest.len()), (2, 2));
-        assert_eq!(writes.values_mut().map(|value| value.clone()).collect::<Vec<_>>(), ["b", "c"]);
+        let values = writes.before.iter().chain(writes.latest.iter().flat_map(|(_, value)| value));
+        assert_eq!(values.map(|value| value.read().unwrap()).collect::<Vec<_>>(), ["b", "c"]);
     }
 }

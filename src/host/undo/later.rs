@@ -1,15 +1,18 @@
-//! The changes in a namespace after the target time of an undo. No I/O.
+//! The changes in a namespace after the target time of an undo.
 //!
 //! A comparison of two states misses an object that was created and deleted between them, a Job that finished
 //! before it was deleted, and the policy that a volume had at its deletion.
 
 use std::collections::BTreeMap;
 
+use backup::spool::{Spool, Spooled};
 use bytes::Bytes;
+use host_base::Result;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
 use super::{
+    held::Held,
     kinds,
     object::{Id, differences, is_terminating},
     state::State,
@@ -28,14 +31,26 @@ pub struct Version<T> {
 }
 
 /// The last two versions of each key of a namespace, oldest first.
-#[derive(Debug, Default)]
+type Versions = BTreeMap<String, Vec<Version<Spooled>>>;
+
+#[derive(Debug)]
 pub(super) struct Changes {
-    pub(super) versions: BTreeMap<String, Vec<Version<Bytes>>>,
+    versions: Versions,
+    spool: Spool,
     /// Whether the namespace is being deleted. Writes are ignored then: they only report the deletion's effects.
     is_closing: bool,
 }
 
 impl Changes {
+    pub(super) fn new(spool: Spool) -> Self {
+        Self { versions: Versions::new(), spool, is_closing: false }
+    }
+
+    /// Fails if the spool has lost a version.
+    pub(super) fn finish(self) -> Result<Versions> {
+        self.spool.check().map(|()| self.versions)
+    }
+
     /// Records a write, or a deletion if there is no value. A value that is encrypted counts as a change.
     pub(super) fn record(&mut self, time: Timestamp, key: &str, value: Option<&Bytes>) {
         let object = value.and_then(|value| serde_json::from_slice::<Value>(value).ok());
@@ -50,9 +65,8 @@ impl Changes {
             last.filter(|_| is_ending).for_each(|last| last.until = last.until.or(Some(time)));
         }
         let versions = self.versions.entry(key.into()).or_default();
-        // The copy frees the archive's buffer.
         let kept = value.filter(|_| is_storage || !is_ending && !self.is_closing);
-        let kept = kept.map(|value| Bytes::copy_from_slice(value));
+        let kept = kept.and_then(|value| self.spool.add(value).ok());
         if let Some(last) = versions.last_mut().filter(|last| last.until.is_none()) {
             match kept.clone().filter(|_| object.is_some_and(|object| has_same_content(&last.value, &object)))
             {
@@ -66,18 +80,18 @@ impl Changes {
 }
 
 /// Whether undo would find nothing to revert from `new` to `old`.
-fn has_same_content(old: &[u8], new: &Value) -> bool {
-    let old = serde_json::from_slice::<Value>(old).ok().filter(Value::is_object);
+fn has_same_content(old: &Spooled, new: &Value) -> bool {
+    let old = serde_json::from_slice::<Value>(&old.read().unwrap_or_default()).ok().filter(Value::is_object);
     old.is_some_and(|old| differences(&kinds::reverted(&old, new), new, "").is_empty())
 }
 
 /// For each object that was created since the past state: its version before its deletion or its last change.
 pub fn missed<'a>(
-    later: &'a BTreeMap<Id, Vec<Version<Value>>>,
+    later: &'a BTreeMap<Id, Vec<Version<Held>>>,
     state: &State,
-) -> BTreeMap<&'a Id, &'a Version<Value>> {
+) -> BTreeMap<&'a Id, &'a Version<Held>> {
     let created = later.iter().filter(|(id, _)| !state.past.contains_key(id) && !id.is_storage());
-    let version = |(id, versions): (&'a Id, &'a Vec<Version<Value>>)| {
+    let version = |(id, versions): (&'a Id, &'a Vec<Version<Held>>)| {
         Some((id, versions.iter().rev().nth(usize::from(state.present(id).is_some()))?))
     };
     created.filter_map(version).collect()
@@ -85,8 +99,8 @@ pub fn missed<'a>(
 
 /// Groups objects by a time at which all in a group had these versions, with as few times as possible. A version
 /// whose end is not archived yet has only the time at which it was written.
-pub fn times<'a>(mut versions: Vec<(&'a Id, &Version<Value>)>) -> Vec<(Timestamp, Vec<&'a Id>)> {
-    let end = |version: &Version<Value>| {
+pub fn times<'a, T>(mut versions: Vec<(&'a Id, &Version<T>)>) -> Vec<(Timestamp, Vec<&'a Id>)> {
+    let end = |version: &Version<T>| {
         version.until.and_then(|until| until.checked_sub(TICK).ok()).unwrap_or_default().max(version.from)
     };
     versions.sort_by_key(|(_, version)| end(version));
@@ -112,7 +126,8 @@ mod tests {
 
     /// Records `(time, kind, fields)`, where null is a deletion. Returns the versions of the last one's key.
     fn versions(writes: &[(i64, &str, Value)]) -> Vec<(i64, Option<i64>, Value)> {
-        let (mut changes, mut key) = (Changes::default(), String::new());
+        let mut changes = Changes::new(Spool::new(&std::env::temp_dir()).unwrap());
+        let mut key = String::new();
         for (time, kind, fields) in writes {
             key = format!("/registry/{}s/a", kind.to_lowercase());
             let value = fields.as_object().cloned().map(|mut object| {
@@ -121,11 +136,12 @@ mod tests {
             });
             changes.record(at(*time), &key, value.as_ref());
         }
-        let row = |version: &Version<Bytes>| {
-            let status = serde_json::from_slice::<Value>(&version.value).unwrap()["status"].clone();
+        let row = |version: &Version<Spooled>| {
+            let status =
+                serde_json::from_slice::<Value>(&version.value.read().unwrap()).unwrap()["status"].clone();
             (version.from.as_millisecond(), version.until.map(Timestamp::as_millisecond), status)
         };
-        changes.versions[&key].iter().map(row).collect()
+        changes.finish().unwrap()[&key].iter().map(row).collect()
     }
 
     #[test]

@@ -10,12 +10,14 @@
 //! Invariants:
 //! - No deletion is begun, so objects created since the given time are kept.
 //! - Data that are about to be deleted are protected before anything else is written.
+//! - Objects are compared and written one at a time. All others are in a spool on disk.
 //! - Every write goes through the API server's admission and validation.
 
 #![expect(missing_docs, reason = "a part of `host`, in which a name that is clear has no comment")]
 
 pub mod cluster;
 mod data_loss;
+pub mod held;
 pub mod history;
 mod kinds;
 pub mod later;

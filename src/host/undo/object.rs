@@ -1,15 +1,8 @@
 //! Helpers for API objects as JSON: identity, owners and differences.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-    sync::LazyLock,
-};
+use std::{collections::BTreeSet, fmt, sync::LazyLock};
 
 use serde_json::Value;
-
-/// The objects of a namespace, the namespace itself, and the volumes and snapshot contents that it uses.
-pub type Objects = BTreeMap<Id, Value>;
 
 pub(super) const CLAIM: &str = "PersistentVolumeClaim";
 pub(super) const VOLUME: &str = "PersistentVolume";

@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use backup::archive::{Archive, Stored};
+use backup::{archive::Archive, spool::Spool};
 use host_base::Result;
 use jiff::Timestamp;
 use serde_json::Value;
 use tokio::runtime::Handle;
 
 use super::{
+    held::{Held, Objects},
     later::{Changes, Version},
-    object::{Id, Objects, SNAPSHOT_CONTENT, VOLUME, text},
+    object::{Id, SNAPSHOT_CONTENT, VOLUME, text},
 };
 
 /// The prefixes of the keys of volumes and snapshot contents.
@@ -24,35 +25,43 @@ pub struct Past {
     /// The keys whose values cannot be decrypted.
     pub unreadable: Vec<String>,
     /// The last two versions of each object that was written since, oldest first.
-    pub later: BTreeMap<Id, Vec<Version<Value>>>,
+    pub later: BTreeMap<Id, Vec<Version<Held>>>,
     /// The reason why `later` is incomplete.
     pub gap: Option<String>,
 }
 
-pub fn read(archive: &Archive, namespace: &str, time: Timestamp, handle: &Handle) -> Result<Past> {
+pub fn read(
+    archive: &Archive,
+    namespace: &str,
+    time: Timestamp,
+    spool: &Spool,
+    handle: &Handle,
+) -> Result<Past> {
     let moment = archive.moment(Some(time))?;
-    let stored = archive.keys(&moment, |key| may_belong(key, namespace))?;
-    let mut past = sorted(archive.decrypt(&moment, stored, handle)?, namespace);
-    let mut changes = Changes::default();
-    let gap = archive.changes(&moment, |time, key, value| {
+    let decryptor = archive.decryptor(&moment, handle)?;
+    let mut past = Past::default();
+    for found in archive.keys(&moment)?.values(|key| may_belong(key, namespace)) {
+        let (key, stored) = found?;
+        past.add(&key, &decryptor.decrypt(&key, stored), namespace, spool)?;
+    }
+    let mut changes = Changes::new(spool.clone());
+    past.gap = archive.changes(&moment, |time, key, value| {
         if may_belong(key, namespace) && !key.starts_with("/registry/events/") {
             changes.record(time, key, value);
         }
     });
-    let versions = || changes.versions.iter().flat_map(|(key, all)| all.iter().map(move |one| (key, one)));
-    let stored = versions().map(|(key, version)| (key.clone(), version.value.clone())).collect();
-    for ((_, version), (_, plain)) in versions().zip(archive.decrypt(&moment, stored, handle)?) {
-        let Ok(value) = serde_json::from_slice::<Value>(&plain) else { continue };
-        let id = Id::of(&value);
-        if home(&value) == namespace || id.is_storage() && past.objects.contains_key(&id) {
-            past.later.entry(id).or_default().push(Version {
-                value,
-                from: version.from,
-                until: version.until,
-            });
+    for (key, versions) in changes.finish()? {
+        for Version { value, from, until } in versions {
+            let plain = decryptor.decrypt(&key, value.read()?);
+            let Ok(object) = serde_json::from_slice::<Value>(&plain) else { continue };
+            let id = Id::of(&object);
+            if home(&object) == namespace || id.is_storage() && past.objects.contains_key(&id) {
+                let value = Held::new(&object, spool.add(&plain)?);
+                past.later.entry(id).or_default().push(Version { value, from, until });
+            }
         }
     }
-    Ok(Past { gap, ..past })
+    Ok(past)
 }
 
 /// Whether the store key `key` may be that of `namespace` itself, of an object in it, or of its storage. Only the
@@ -78,17 +87,18 @@ fn home(object: &Value) -> &str {
     text(object, pointer)
 }
 
-fn sorted(stored: Stored, namespace: &str) -> Past {
-    let mut past = Past::default();
-    for (key, value) in stored {
-        match serde_json::from_slice::<Value>(&value) {
-            Ok(object) if home(&object) == namespace => drop(past.objects.insert(Id::of(&object), object)),
-            Err(_) if value.starts_with(b"k8s") => past.unreadable.push(key),
+impl Past {
+    fn add(&mut self, key: &str, value: &[u8], namespace: &str, spool: &Spool) -> Result<()> {
+        match serde_json::from_slice::<Value>(value) {
+            Ok(object) if home(&object) == namespace => {
+                self.objects.insert(Id::of(&object), Held::new(&object, spool.add(value)?));
+            }
+            Err(_) if value.starts_with(b"k8s") => self.unreadable.push(key.into()),
             // Objects of other namespaces, and the API server's own records, such as the epochs of leaders.
             _ => {}
         }
+        Ok(())
     }
-    past
 }
 
 #[cfg(test)]
@@ -108,8 +118,11 @@ mod tests {
             ("/registry/secrets/minions/a", "k8s:enc:secretbox:v1:lost:"),
             ("/registry/secrets/other/minions", "k8s:enc:secretbox:v1:lost:"),
         ];
-        let stored = stored.into_iter().filter(|(key, _)| may_belong(key, "minions"));
-        let past = sorted(stored.map(|(key, value)| (key.into(), value.into())).collect(), "minions");
+        let spool = Spool::new(&std::env::temp_dir()).unwrap();
+        let mut past = Past::default();
+        for (key, value) in stored.into_iter().filter(|(key, _)| may_belong(key, "minions")) {
+            past.add(key, value.as_bytes(), "minions", &spool).unwrap();
+        }
         assert_eq!(
             past.objects.keys().map(Id::to_string).collect::<Vec<_>>(),
             ["namespace/minions", "pod/a"]

@@ -40,7 +40,8 @@ pub fn urgent(protections: &[&Step]) -> String {
     if protections.is_empty() {
         return String::new();
     }
-    let commands = protections.iter().map(|step| line(&format!("  {}", volumes::retain_command(&step.past))));
+    let commands =
+        protections.iter().map(|step| line(&format!("  {}", volumes::retain_command(step.past.head()))));
     format!(
         "URGENT: data still exist that are deleted as soon as their pods end or restart. Do not remove finalizers. \
          Undo their deletion now, or keep the data with:\n\n{}\n",

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::object::{Id, Objects, is_terminating, owners, text, uid};
+use super::{
+    held::{Held, Objects},
+    object::{Id, is_terminating, owners, text, uid},
+};
 
 /// How many levels of owners are followed. Owner references may form a cycle.
 const MAX_OWNER_DEPTH: usize = 4;
@@ -23,12 +26,12 @@ pub struct State {
 
 impl State {
     /// The live object, unless its deletion has begun or is about to.
-    pub(super) fn present(&self, id: &Id) -> Option<&Value> {
-        self.live.get(id).filter(|object| !self.is_doomed(object, MAX_OWNER_DEPTH))
+    pub(super) fn present(&self, id: &Id) -> Option<&Held> {
+        self.live.get(id).filter(|object| !self.is_doomed(object.head(), MAX_OWNER_DEPTH))
     }
 
     /// The newest known version of an object.
-    pub(super) fn newest(&self, id: &Id) -> Option<&Value> {
+    pub(super) fn newest(&self, id: &Id) -> Option<&Held> {
         self.live.get(id).or(self.last.get(id)).or(self.past.get(id))
     }
 
@@ -37,14 +40,14 @@ impl State {
         let namespace = self.live.get(&Id::core("Namespace", text(object, "/metadata/namespace")));
         let is_lost = |reference: &Value| {
             let id = Id::of_owner(reference);
-            match self.live.get(&id) {
+            match self.live.get(&id).map(Held::head) {
                 Some(owner) => uid(owner) != text(reference, "/uid") || self.is_doomed(owner, depth - 1),
                 // Only the kinds of past objects are listed.
                 None => self.past.contains_key(&id),
             }
         };
         is_terminating(object)
-            || namespace.is_some_and(is_terminating)
+            || namespace.map(Held::head).is_some_and(is_terminating)
             || depth > 0 && !owners(object).is_empty() && owners(object).iter().all(is_lost)
     }
 }
@@ -70,7 +73,7 @@ pub struct Step {
     /// The changed fields, or a note for the operator.
     pub(crate) detail: String,
     /// The object as it was.
-    pub(super) past: Value,
+    pub(super) past: Held,
     /// The volume to which a claim is bound again.
     pub(super) volume: Option<Value>,
     /// The UID of the live object, if the garbage collector is about to delete it.
@@ -80,9 +83,17 @@ pub struct Step {
 }
 
 impl Step {
-    pub(super) fn new(past: &Value, action: Action, detail: impl Into<String>) -> Self {
-        let (id, detail, past) = (Id::of(past), detail.into(), past.clone());
-        Self { id, action, detail, past, volume: None, doomed: None, remark: String::new() }
+    pub(super) fn new(past: impl Into<Held>, action: Action, detail: impl Into<String>) -> Self {
+        let past = past.into();
+        Self {
+            id: Id::of(past.head()),
+            action,
+            detail: detail.into(),
+            past,
+            volume: None,
+            doomed: None,
+            remark: String::new(),
+        }
     }
 }
 

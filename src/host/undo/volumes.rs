@@ -8,6 +8,7 @@ use meta::rules::{local_volume::Location, storage::LOCAL_PROVISIONER};
 use serde_json::{Value, json};
 
 use super::{
+    held::Held,
     object::{CLAIM, Id, SNAPSHOT_CONTENT, VOLUME, is_terminating, set, text, uid},
     state::{Action, State, Step},
 };
@@ -45,7 +46,7 @@ fn patch_command(storage: &Value, policy: &str) -> String {
 
 /// The step that keeps the data of the live volume or snapshot content `id`, which belongs to `user`.
 fn protection(id: &Id, user: &Value, state: &State) -> Option<Step> {
-    let storage = state.live.get(id).filter(|storage| !is_retained(storage))?;
+    let storage = &state.live.get(id).map(Held::value).filter(|storage| !is_retained(storage))?;
     let detail = format!(
         "set to Retain first: the policy {} would delete the data of {}",
         policy(storage),
@@ -90,42 +91,46 @@ pub(super) fn reserved(volume: &Value, claim: &Value) -> Value {
 }
 
 /// The text of `field` in `past`, or else in a later version of the same object.
-fn ever<'a>(past: &'a Value, field: &str, state: &'a State) -> &'a str {
+fn ever(past: &Value, field: &str, state: &State) -> String {
     let id = Id::of(past);
-    let versions = [Some(past), state.last.get(&id), state.live.get(&id)].into_iter().flatten();
-    let mut values = versions.filter(|version| uid(version) == uid(past)).map(|version| text(version, field));
+    let later = [state.last.get(&id), state.live.get(&id)].into_iter().flatten();
+    let later = later.filter(|version| uid(version.head()) == uid(past)).map(Held::value);
+    let mut values = [past.clone()].into_iter().chain(later).map(|version| text(&version, field).to_owned());
     values.find(|value| !value.is_empty()).unwrap_or_default()
 }
 
 /// The volume `id` if it may still have the data of `claim`, or else the reason why not.
-fn usable<'a>(id: &Id, claim: &Value, state: &'a State) -> Result<&'a Value, String> {
+fn usable(id: &Id, claim: &Value, state: &State) -> Result<Value, String> {
     let deleted = || format!("the volume {} was deleted", id.name);
-    let volume = state.newest(id).ok_or_else(deleted)?;
-    if let Some(holder) = other_holder(volume, claim) {
+    let volume = state.newest(id).ok_or_else(deleted)?.value();
+    if let Some(holder) = other_holder(&volume, claim) {
         return Err(format!("the volume {} went to the claim {holder}", id.name));
     }
     match state.directories.get(&id.name) {
-        _ if is_retained(volume) => Ok(volume),
+        _ if is_retained(&volume) => Ok(volume),
         Some(true) => Ok(volume),
         Some(false) => Err(format!("the directory of the volume {} was deleted", id.name)),
         // A node that does not answer may still keep the data.
-        None => state.live.get(id).or(location(volume).map(|_| volume)).ok_or_else(deleted),
+        None if state.live.contains_key(id) || location(&volume).is_some() => Ok(volume),
+        None => Err(deleted()),
     }
 }
 
 /// The steps that give a claim its volume back. `None` if the live claim has it, or if it never had one.
 pub(super) fn claim(past: &Value, state: &State) -> Option<Vec<Step>> {
-    let (id, volume_id) = (Id::of(past), Id::core(VOLUME, ever(past, VOLUME_NAME, state)));
+    let (id, volume_id) = (Id::of(past), Id::core(VOLUME, &ever(past, VOLUME_NAME, state)));
     if volume_id.name.is_empty() {
         return None;
     }
     let volume = usable(&volume_id, past, state);
     let mut steps = Vec::from_iter(volume.as_ref().ok().and_then(|_| protection(&volume_id, past, state)));
-    let current = state.live.get(&id).map_or("", |live| text(live, VOLUME_NAME));
+    let live = state.live.get(&id).map(Held::value).unwrap_or_default();
+    let current = text(&live, VOLUME_NAME);
     let step = match (state.present(&id), volume) {
-        (Some(live), volume) if current == volume_id.name => {
-            let is_bound = state.live.get(&volume_id).is_some_and(|volume| is_bound_to(volume, live));
-            rebinding(past, volume.ok().filter(|_| !is_bound)?, state)
+        (Some(_), volume) if current == volume_id.name => {
+            let is_bound =
+                state.live.get(&volume_id).is_some_and(|volume| is_bound_to(&volume.value(), &live));
+            rebinding(past, &volume.ok().filter(|_| !is_bound)?, state)
         }
         (Some(_), Ok(_)) if !current.is_empty() => {
             let detail = format!(
@@ -140,7 +145,7 @@ pub(super) fn claim(past: &Value, state: &State) -> Option<Vec<Step>> {
             if current != volume_id.name {
                 steps.extend(protection(&Id::core(VOLUME, current), past, state));
             }
-            rebinding(past, volume, state)
+            rebinding(past, &volume, state)
         }
         (None, Err(why)) => {
             let mut claim = past.clone();
@@ -168,10 +173,11 @@ fn rebinding(past: &Value, volume: &Value, state: &State) -> Step {
     }) {
         detail +=
             &format!(", if node {host} still keeps the data: it does not answer, and the pods wait for it");
-    } else if state.live.get(&Id::of(past)).is_some_and(is_terminating) {
+    } else if state.live.get(&Id::of(past)).map(Held::head).is_some_and(is_terminating) {
         detail += ": the claim is being deleted, and is replaced";
     }
-    let original = [state.past.get(&id), Some(volume)].into_iter().flatten().find(|one| !is_retained(one));
+    let then = state.past.get(&id).map(Held::value);
+    let original = [then.as_ref(), Some(volume)].into_iter().flatten().find(|one| !is_retained(one));
     let remark = original.map(|original| {
         let (policy, command) = (policy(original), patch_command(volume, policy(original)));
         format!("its volume keeps the reclaim policy Retain. To go back to {policy}: {command}")
@@ -182,14 +188,15 @@ fn rebinding(past: &Value, volume: &Value, state: &State) -> Step {
 
 /// The steps for a deleted VolumeSnapshot. With its past spec, it would be a new snapshot under the old name.
 pub(super) fn deleted_snapshot(past: &Value, is_named: bool, state: &State) -> Vec<Step> {
-    let name = ever(past, "/status/boundVolumeSnapshotContentName", state);
+    let name = &ever(past, "/status/boundVolumeSnapshotContentName", state);
     let id = Id { kind: SNAPSHOT_CONTENT.into(), name: name.into(), ..Id::of(past) };
     // A node keeps the archive of a deleted snapshot only for a while, so that is imported without being named.
     let is_kept = state.directories.get(name) == Some(&true);
-    let content = state.live.get(&id).or(state.newest(&id).filter(|content| is_kept || is_retained(content)));
-    let is_expiring = is_kept && content.is_some_and(|content| !is_retained(content));
+    let is_usable = |content: &Value| state.live.contains_key(&id) || is_kept || is_retained(content);
+    let content = state.newest(&id).map(Held::value).filter(is_usable);
+    let is_expiring = is_kept && content.as_ref().is_some_and(|content| !is_retained(content));
     let mut steps = Vec::from_iter(protection(&id, past, state));
-    match (content.and_then(|content| imported(content, past)), is_named || is_expiring) {
+    match (content.and_then(|content| imported(&content, past)), is_named || is_expiring) {
         (Some(_), false) => {
             steps.push(Step::new(past, Action::Skip, "its data were retained: name it to import them again"));
         }

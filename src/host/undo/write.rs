@@ -52,7 +52,7 @@ pub async fn perform(
     for step in steps {
         let outcome = match step.action {
             _ if !has_namespace => Err("its namespace is not back".into()),
-            Action::Protect => writer.protect(&step.past).await,
+            Action::Protect => writer.protect(step.past.head()).await,
             _ if !writer.unprotected.is_empty() && kinds::may_remove_pods(&step.id) => {
                 Err("not written: it may remove a pod that keeps a volume from being deleted".into())
             }
@@ -82,6 +82,11 @@ struct Writer<'a> {
     progress: &'a mut StepProgress,
     /// The volumes that could not be set to `Retain`. Their data may be deleted by now.
     unprotected: Vec<Id>,
+}
+
+/// The object of a step.
+fn whole(step: &Step) -> Outcome<Value> {
+    Some(step.past.value()).filter(Value::is_object).ok_or_else(|| "its temporary file cannot be read".into())
 }
 
 fn post_params() -> PostParams {
@@ -123,20 +128,21 @@ impl Writer<'_> {
     }
 
     async fn restore(&mut self, step: &Step) -> Outcome<String> {
-        let Some(volume) = &step.volume else { return self.write(&step.past, step.doomed.as_deref()).await };
+        let past = &whole(step)?;
+        let Some(volume) = &step.volume else { return self.write(past, step.doomed.as_deref()).await };
         if self.unprotected.contains(&Id::of(volume)) {
             return Err(format!(
                 "{} could not be retained: run undo again for its present state",
                 Id::of(volume)
             ));
         }
-        let remark = self.release(&step.past).await?;
-        self.reserve(volume, &step.past).await?;
+        let remark = self.release(past).await?;
+        self.reserve(volume, past).await?;
         if let Some(at) = volumes::location(volume) {
             // The volume manager does this too, but only after the claim exists, and the data may expire until then.
             let _ = timeout(KUBELET_TIMEOUT, take_back(&self.cluster.client, &at)).await;
         }
-        self.write(&step.past, step.doomed.as_deref()).await.map(|_| remark)
+        self.write(past, step.doomed.as_deref()).await.map(|_| remark)
     }
 
     /// Completes the deletion of a claim that pods still use. They keep their mounts, and find the new claim when
@@ -249,9 +255,10 @@ impl Writer<'_> {
 
     /// The part of a step that waits for all other objects.
     async fn finish(&mut self, step: &Step) -> Outcome<String> {
-        let remark = self.restore_metadata(&step.past).await?;
+        let past = &whole(step)?;
+        let remark = self.restore_metadata(past).await?;
         if step.volume.is_some() {
-            self.await_binding(&step.past).await?;
+            self.await_binding(past).await?;
         }
         Ok(remark)
     }

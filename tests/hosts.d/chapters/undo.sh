@@ -112,6 +112,17 @@ skipped() {
 
 delete_set() { k exec db-0 -- touch /data/slow && k delete statefulset db && until_true 20 prints_no data-db-1 k get pv --output yaml; }
 
+releases() { # 200 ConfigMaps of 1 MB each. A debug build would take minutes to encrypt Secrets.
+    k create namespace "$namespace" && on h1 bash -ec 'head -c 750000 /dev/urandom >/run/release
+        for n in {1..200}; do kubectl --namespace "$0" create configmap "release-$n" --from-file /run/release >/dev/null; done' "$namespace"
+}
+
+small() { # small ARGUMENT…: trireme succeeds with less than 150 MB, which is less than those objects. It prints to /run/printed.
+    on h1 bash -c 'trireme "$@" >/run/printed & most=0
+        while now=$(grep -soP "^RssAnon:\s*\K\d+" /proc/$!/status); do most=$((now > most ? now : most)) && sleep 0.05; done
+        echo "$most kB" && wait $! && [ $most -gt 0 ] && [ $most -lt 150000 ]' small "$@" --namespace "$namespace"
+}
+
 hosts h1
 step "h1: trireme init" join_node h1 trireme init
 step "a namespace with objects of many kinds" shop
@@ -192,3 +203,12 @@ step "a retained volume without its directory is not started empty" eval 'k dele
     until_true 20 is "pv/$volume" .status.phase Released && on h1 mv "$folder" /var/tmp/moved &&
     says "DIRECTORY IS MISSING on h1" undo --since "$before" --yes && until_true 30 eval "k get events | grep \"$volume is missing\"" &&
     on h1 mv /var/tmp/moved "$folder" && has_data'
+
+namespace=releases
+step "a namespace with 200 MB of objects" releases
+before=$(now)
+step "history lists them in little memory" eval 'small history --at "$before" configmaps --output json &&
+    gives 200 on h1 grep -c "\"name\": \"release-" /run/printed'
+step "undo compares them in little memory" eval 'small undo --since "$before" --yes && on h1 grep "nothing to undo" /run/printed'
+step "and brings them back" eval 'k delete configmap release-{1..200} --wait=false && small undo --since "$before" --yes && on h1 grep "200 objects are back" /run/printed &&
+    field configmap/release-200 .binaryData.release | base64 --decode | on h1 cmp - /run/release'

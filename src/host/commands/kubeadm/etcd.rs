@@ -11,6 +11,8 @@ use host_base::{Error, Result, StepProgress, waiting::wait};
 use raft::backup::EtcdSnapshot;
 use tonic::transport::{Channel, Endpoint};
 
+use super::snapshot_file::SnapshotFile;
+
 /// The timeout for connecting, and for each response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// The time without a write after which the old control plane counts as stopped.
@@ -105,16 +107,17 @@ impl Etcd {
         let failed = || format!("take a snapshot of etcd at {}", self.url);
         let revision = self.revision().await?;
         let answer = MaintenanceClient::new(self.channel.clone()).snapshot(pb::SnapshotRequest {}).await;
-        let (mut stream, mut bytes) = (answer.map_err(Error::api(failed()))?.into_inner(), Vec::new());
+        let mut stream = answer.map_err(Error::api(failed()))?.into_inner();
+        let mut file = SnapshotFile::new()?;
         loop {
             let part = tokio::time::timeout(REQUEST_TIMEOUT, stream.message())
                 .await
                 .map_err(Error::api(failed()))?;
             let Some(part) = part.map_err(Error::api(failed()))? else { break };
-            bytes.extend_from_slice(&part.blob);
+            file.append(&part.blob[..], part.blob.len() as u64)?;
         }
         let refused = |why: String| Error::Refused(format!("the snapshot from {} {why}", self.url));
-        let snapshot = EtcdSnapshot::parse(&bytes.into()).map_err(|why| refused(why.to_string()))?;
+        let snapshot = file.open().map_err(|why| refused(why.to_string()))?;
         if snapshot.revision >= revision {
             Ok(snapshot)
         } else {

@@ -40,8 +40,8 @@ fn node(fields: Value) -> (String, Result<Value, Unreadable>) {
 
 fn data(values: &[(String, Result<Value, Unreadable>)], report: &mut Report) -> Data {
     let both = |value: Value| (Bytes::from(value.to_string()), Bytes::new());
-    let converted = values.iter().map(|(_, value)| value.clone().map(both)).collect();
-    Data::new(values.iter().map(|(key, _)| key.as_str()), converted, report)
+    let converted = values.iter().map(|(key, value)| Ok((key.as_str(), value.clone().map(both))));
+    Data::new(converted, &backup::spool::Spool::new(&std::env::temp_dir()).unwrap(), report).unwrap()
 }
 
 fn planned(

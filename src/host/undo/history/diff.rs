@@ -42,7 +42,7 @@ pub fn describe(time: Timestamp, old: Option<&Value>, new: Option<&Value>) -> St
         Some(_) => "changed",
     };
     let by = manager(time, old, new, &changed).map(|name| format!(" by {name}")).unwrap_or_default();
-    let (old, new) = (old.map(shown), shown(new));
+    let (old, new) = (old.cloned().map(shown), shown(new.clone()));
     let (before, after) = (old.as_ref().map(fields).unwrap_or_default(), fields(&new));
     let rows = changed
         .into_iter()

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::*;
-use crate::{object::Objects, report};
+use crate::{held::Objects, report};
 
 mod data;
 mod running;
@@ -18,7 +18,7 @@ fn objects(lines: &[&str]) -> Objects {
         let (version, kind) = kind.rsplit_once('/').unwrap_or(("v1", kind));
         (object["apiVersion"], object["kind"]) = (version.into(), kind.into());
         (object["metadata"]["name"], object["metadata"]["namespace"]) = (name.into(), "shop".into());
-        (Id::of(&object), object)
+        (Id::of(&object), Held::from(&object))
     };
     lines.iter().map(object).collect()
 }
@@ -148,7 +148,7 @@ fn an_interrupted_run_is_completed() {
 #[test]
 fn names_stay_text() {
     let role = objects(&["rbac.authorization.k8s.io/v1/Role a;\u{1b}b"]).pop_first().unwrap();
-    let step = Step::new(&role.1, Action::Restore, "");
+    let step = Step::new(role.1, Action::Restore, "");
     assert_eq!(report::table(&[&step]), "  restore  role.rbac.authorization.k8s.io/a;?b\n");
     let command = report::command("shop", jiff::Timestamp::UNIX_EPOCH, &[&role.0]);
     assert_eq!(shlex::split(&command).unwrap().last(), Some(&role.0.to_string()));
@@ -158,7 +158,7 @@ fn names_stay_text() {
 #[test]
 fn recreated_objects_omit_generated_fields() {
     let check = |past: &str, expect: &str| {
-        let [past, expect] = [past, expect].map(|line| objects(&[line]).pop_first().unwrap().1);
+        let [past, expect] = [past, expect].map(|line| objects(&[line]).pop_first().unwrap().1.value());
         assert_eq!(kinds::recreated(&past), expect);
     };
     check(
@@ -178,7 +178,8 @@ fn a_restored_service_drops_only_an_already_allocated_ip_or_port() {
     let service = objects(&["Service a spec: {clusterIP: 10.0.0.1, ports: [{nodePort: 30000}]}"])
         .pop_first()
         .unwrap()
-        .1;
+        .1
+        .value();
     let spec =
         |refusal: &str| kinds::without_allocated(&service, refusal).map(|service| service["spec"].clone());
     assert_eq!(spec("provided IP is already allocated"), Some(json!({"ports": [{"nodePort": 30000}]})));

@@ -24,7 +24,7 @@ fn volume(policy: &str, holder: &str) -> String {
 fn a_claim_gets_its_volume_back_if_that_was_retained() {
     let retained = volume("Retain", "a");
     let steps = check(&[CLAIM_A, &retained], &[&retained], &[WITH]);
-    let reserved = volumes::reserved(steps[0].volume.as_ref().unwrap(), &steps[0].past);
+    let reserved = volumes::reserved(steps[0].volume.as_ref().unwrap(), &steps[0].past.value());
     assert_eq!((&reserved["spec"]["claimRef"]["uid"], steps[0].remark.as_str()), (&Value::Null, ""));
     check(&[CLAIM_A, &retained], &[], &[WITH]);
     let taken = "Restore persistentvolumeclaim/a WITHOUT ITS DATA: the volume v went to the claim shop/other";
@@ -33,7 +33,7 @@ fn a_claim_gets_its_volume_back_if_that_was_retained() {
     begins(&unanswered, Included, &[&format!("{WITH}, if node w1 still keeps the data")]);
     let steps =
         check(&[CLAIM_A, &volume("Delete", "a").replace("trireme.io/local", "other")], &[], &[WITHOUT]);
-    assert_eq!(steps[0].past["spec"], json!({}));
+    assert_eq!(steps[0].past.value()["spec"], json!({}));
 }
 
 #[test]
@@ -152,10 +152,13 @@ fn a_snapshot_is_not_taken_again_under_its_old_name() {
     let steps = begins(&state(&[snapshot], &[&retained]), Named, &[&expect[0], &expect[1]]);
     let reference = json!({"namespace": "shop", "name": "s"});
     assert_eq!(
-        steps[0].past["spec"],
+        steps[0].past.value()["spec"],
         json!({"deletionPolicy": "Retain", "driver": "d", "source": {"snapshotHandle": "h"}, "volumeSnapshotRef": reference})
     );
-    assert_eq!(steps[1].past["spec"], json!({"source": {"volumeSnapshotContentName": "snapcontent-undo-u"}}));
+    assert_eq!(
+        steps[1].past.value()["spec"],
+        json!({"source": {"volumeSnapshotContentName": "snapcontent-undo-u"}})
+    );
     let live = [(steps[1].id.clone(), steps[1].past.clone())].into();
     begins(&State { live, ..state(&[snapshot], &[]) }, Included, &[]);
 }
