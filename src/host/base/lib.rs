@@ -8,6 +8,7 @@ pub mod error;
 pub mod interrupt;
 pub mod manual;
 pub mod os;
+pub mod parallel;
 pub mod release;
 pub mod ssh;
 pub mod steps;

@@ -75,14 +75,19 @@ impl Ssh {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut session = Session(command.spawn().map_err(process::Error::start(command.get_program()))?);
         let output = session.0.stdout.as_mut().into_iter();
-        let lines = output.flat_map(|pipe| BufReader::new(pipe).lines().map_while(io::Result::ok));
+        let lines = output.flat_map(|pipe| BufReader::new(pipe).split(b'\n').map_while(io::Result::ok));
+        let lines = lines.map(|line| String::from_utf8_lossy(line.trim_ascii_end()).into_owned());
         let mut lines = lines.skip_while(|line| line != MARK.trim());
         let remedies: &[_] = if lines.next().is_some() { &[] } else { &REMEDIES };
         if let Some(line) = lines.next() {
             return Ok((session, line));
         }
-        let errors = session.0.stderr.take().and_then(|pipe| io::read_to_string(pipe).ok());
-        Err(failure(&errors.unwrap_or_default(), remedies))
+        drop(session.0.stdin.take());
+        let mut errors = Vec::new();
+        if let Some(pipe) = &mut session.0.stderr {
+            pipe.read_to_end(&mut errors).map_err(Error::api("read the errors of ssh"))?;
+        }
+        Err(failure(&String::from_utf8_lossy(&errors), remedies))
     }
 
     fn arguments(&self, destination: &str, script: &str) -> Vec<String> {
@@ -130,12 +135,21 @@ fn failure(errors: &str, remedies: &[(&str, &str)]) -> Error {
     })
 }
 
-/// Wraps a script that gets a package from the standard input as `$file`, unless that is cut off. Its output is held
-/// back, because a write to a closed connection would kill dpkg.
+/// The script that keeps a package from the standard input for [`with_package`], unless that is cut off.
+pub fn receive_package(file: &str, sha256: &str) -> String {
+    on_package(file, sha256, "cat >$file") + "; trap - EXIT"
+}
+
+/// Wraps a script that gets the received package as `$file`, which is then removed. Its output is held back, because a
+/// write to a closed connection would kill dpkg.
 pub fn with_package(file: &str, sha256: &str, script: &str) -> String {
+    on_package(file, sha256, ":")
+        + &format!("; said=$(exec 2>&1; {script}) || {{ echo \"$said\" >&2; exit 1; }}")
+}
+
+fn on_package(file: &str, sha256: &str, fill: &str) -> String {
     format!(
-        "file={file}; trap 'rm -f $file' EXIT; cat >$file; echo \"{sha256}  $file\" | sha256sum --check --quiet >&2; \
-         said=$(exec 2>&1; {script}) || {{ echo \"$said\" >&2; exit 1; }}"
+        "file={file}; trap 'rm -f $file' EXIT; {fill}; echo \"{sha256}  $file\" | sha256sum --check --quiet >&2"
     )
 }
 
@@ -190,6 +204,15 @@ mod tests {
     }
 
     #[test]
+    fn a_greeting_need_not_be_utf8() {
+        let ssh = |script: &str| Ssh::new(&format!("sh -c {}", quote(script))).unwrap();
+        let greets = ssh(&format!(r"printf 'Gr\374sse\n%s\nlocked\n' '{}'; cat", MARK.trim()));
+        assert_eq!(greets.open("host", "").unwrap().1, "locked");
+        let refuses = ssh(r"printf 'Gr\374sse\nssh: no route\n' >&2");
+        assert!(refuses.open("host", "").map(drop).unwrap_err().to_string().starts_with("it is unreachable"));
+    }
+
+    #[test]
     fn the_command_is_split_as_in_a_shell() {
         let words = |command| Ssh::new(command).map(|ssh| ssh.arguments("host", "true")[..3].to_vec()).ok();
         assert_eq!(words("ssh  -i '/root/my key'").unwrap(), ["-i", "/root/my key", "host"]);
@@ -201,7 +224,9 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("package").display().to_string();
         let sha256 = Program::new("sha256sum", Limit::BRIEF).input("whole").run().unwrap();
-        let script = with_package(&file, &sha256[..64], "cat $file; false");
+        let script = receive_package(&file, &sha256[..64])
+            + "; "
+            + &with_package(&file, &sha256[..64], "cat $file; false");
         let error = |input: &'static str| run_here(&script, input.as_bytes()).unwrap_err().to_string();
         assert_eq!(error("whole"), "whole");
         assert!(error("who").contains("FAILED"));

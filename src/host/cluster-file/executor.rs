@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use host_base::{Error, Result, Steps, printable, sha256_hex, ssh::quote, waiting::retry_blocking};
+use host_base::{
+    Error, Result, Steps, parallel::in_parallel, printable, sha256_hex, ssh::quote, waiting::retry_blocking,
+};
 use host_config::{
     paths::{CONFIG, FLAGS, PASSWORD_FILE, UPGRADE_MARK},
     sources::APPLY_HEADER,
@@ -12,8 +14,9 @@ use pki::Mode;
 use crate::{
     file::{ClusterFile, Entry, Keys, Role},
     kubeconfig::USER,
-    plan::{Action, check_volumes},
-    remote::{Ssh, in_parallel},
+    package::Package,
+    plan::{Action, Configuration, check_volumes},
+    remote::Ssh,
     survey::{DNS_MARK, Site, Status, Survey, Volume, query},
 };
 
@@ -60,30 +63,33 @@ impl Executor<'_> {
                 };
                 in_parallel(sites, send).into_iter().collect()
             }
+            Action::Copy(sites, _) => self.with_package(sites, |package, host| package.send(self.ssh, host)),
             Action::Install(sites, _) => {
-                in_parallel(sites, |site| self.with_package(site, INSTALL)).into_iter().collect()
+                self.with_package(sites, |package, host| package.run(self.ssh, host, INSTALL))
             }
             Action::Create(site, keys) => self.configure(site, keys, "trireme init --yes"),
             Action::Join(sites) => self.join(sites, lead),
             Action::Decline(site, keys) => {
                 self.configure(site, &site.facts.file.clone().into_iter().chain(keys.clone()).collect(), ":")
             }
-            Action::Upgrade(site, _) => {
-                self.wait_until_spared(site, lead)?;
+            Action::Upgrade(sites, _) => {
+                sites.iter().try_for_each(|site| self.wait_until_spared(site, lead))?;
                 self.run(lead, &format!("touch {DNS_MARK}"), "")?;
-                self.with_package(
-                    site,
-                    &format!("touch {UPGRADE_MARK} && trireme upgrade --here $file && rm {UPGRADE_MARK}"),
-                )
+                let script =
+                    format!("touch {UPGRADE_MARK} && trireme upgrade --here $file && rm {UPGRADE_MARK}");
+                self.with_package(sites, |package, host| package.run(self.ssh, host, &script))
             }
             Action::FinishUpgrade => {
                 self.run(lead, &format!("trireme upgrade --finish; rm -f {DNS_MARK}"), "")
             }
-            Action::Configure { site, keys, publishes, .. } => {
-                self.wait_until_spared(site, lead)?;
-                let force = if *publishes { " --force" } else { "" };
-                // The plan has checked that the keys include the flags of that file.
-                self.configure(site, keys, &format!("rm -f {FLAGS}; trireme config apply{force}"))
+            Action::Configure(batch) => {
+                let apply = |Configuration { site, keys, publishes, .. }: &Configuration<'_>| {
+                    self.wait_until_spared(site, lead)?;
+                    let force = if *publishes { " --force" } else { "" };
+                    // The plan has checked that the keys include the flags of that file.
+                    self.configure(site, keys, &format!("rm -f {FLAGS}; trireme config apply{force}"))
+                };
+                in_parallel(batch, apply).into_iter().collect()
             }
             Action::Change(flags) => {
                 let flags: Vec<String> = flags.iter().map(|flag| quote(flag)).collect();
@@ -115,11 +121,13 @@ impl Executor<'_> {
         Ok(())
     }
 
-    fn with_package(&self, site: &Site, script: &str) -> Result<()> {
-        self.survey
-            .package
-            .iter()
-            .try_for_each(|package| package.send(self.ssh, &site.entry, script).map(drop))
+    fn with_package(
+        &self,
+        sites: &[&Site],
+        work: impl Fn(&Package, &Entry) -> Result<()> + Sync,
+    ) -> Result<()> {
+        let Some(package) = &self.survey.package else { return Ok(()) };
+        in_parallel(sites, |site| work(package, &site.entry)).into_iter().collect()
     }
 
     /// Replaces a host's `config.yaml`, and runs a command with it. The file of a member is checked first.

@@ -53,7 +53,7 @@ pub fn apply(flags: &Flags, steps: &Steps) -> Result<String> {
     // Another package or other options may be what repairs the API.
     let repairs = actions
         .iter()
-        .any(|action| matches!(action, Action::Upgrade(..) | Action::Configure { .. } | Action::Change(_)));
+        .any(|action| matches!(action, Action::Upgrade(..) | Action::Configure(_) | Action::Change(_)));
     if let Some(why) = survey.status.api_failure.as_ref().filter(|_| !repairs) {
         return Err(refusal(&[format!("the API does not answer: {why}. See trireme doctor on a master")]));
     }

@@ -2,18 +2,23 @@
 
 use std::{fs, path::Path};
 
-use host_base::{Error, Result, printable, release, sha256_hex, ssh::with_package};
+use host_base::{
+    Error, Result, printable, release, sha256_hex,
+    ssh::{receive_package, with_package},
+};
 
 use crate::{file::Entry, remote::Ssh};
 
 /// The beginning of a package, which has its fields.
 const HEAD_BYTES: usize = 1 << 20;
+const RECEIVED_FILE: &str = "/var/cache/trireme-apply.deb";
 
 #[derive(Default)]
 pub(crate) struct Package {
     pub(crate) version: String,
     pub(crate) architecture: String,
     pub(crate) bytes: Vec<u8>,
+    pub(crate) sha256: String,
 }
 
 impl Package {
@@ -28,15 +33,23 @@ impl Package {
         match fields.split(' ').collect::<Vec<_>>()[..] {
             ["trireme", version, architecture] => {
                 release::check_package(file, version)?;
-                Ok(Self { version: version.into(), architecture: architecture.into(), bytes })
+                Ok(Self {
+                    version: version.into(),
+                    architecture: architecture.into(),
+                    sha256: sha256_hex(&bytes),
+                    bytes,
+                })
             }
             _ => Err(refused("is not a package of Trireme")),
         }
     }
 
-    /// Runs a script with the package as `$file`.
-    pub(crate) fn send(&self, ssh: &Ssh, host: &Entry, script: &str) -> Result<String> {
-        let script = with_package("/var/cache/trireme-apply.deb", &sha256_hex(&self.bytes), script);
-        ssh.run(host, &script, &self.bytes)
+    pub(crate) fn send(&self, ssh: &Ssh, host: &Entry) -> Result<()> {
+        ssh.run(host, &receive_package(RECEIVED_FILE, &self.sha256), &self.bytes).map(drop)
+    }
+
+    /// Runs a script with the package that was sent as `$file`.
+    pub(crate) fn run(&self, ssh: &Ssh, host: &Entry, script: &str) -> Result<()> {
+        ssh.run(host, &with_package(RECEIVED_FILE, &self.sha256, script), b"").map(drop)
     }
 }

@@ -6,6 +6,7 @@ mod tests;
 
 use std::fmt;
 
+use host_base::parallel::restart_batches;
 use host_config::{
     components::is_master_address,
     options::endpoint_url,
@@ -25,6 +26,8 @@ pub(crate) enum Action<'a> {
     SavePassword,
     /// Give masters the bucket's files.
     Send(Vec<&'a Site>),
+    /// Copy the package of this version to all hosts that need it, before any of them changes.
+    Copy(Vec<&'a Site>, &'a str),
     /// Install this version on hosts that are in no cluster.
     Install(Vec<&'a Site>, &'a str),
     /// Create the cluster, with these keys in `config.yaml`.
@@ -32,15 +35,9 @@ pub(crate) enum Action<'a> {
     Join(Vec<&'a Site>),
     /// Add these keys to a master's `config.yaml`, so that the upgrade leaves the safe defaults off that they name.
     Decline(&'a Site, Keys),
-    Upgrade(&'a Site, &'a str),
+    Upgrade(Vec<&'a Site>, &'a str),
     FinishUpgrade,
-    /// Give a host these keys. With `publishes`, those of the cluster replace its settings.
-    Configure {
-        site: &'a Site,
-        keys: Keys,
-        changes: Vec<String>,
-        publishes: bool,
-    },
+    Configure(Vec<Configuration<'a>>),
     /// Run `trireme change` with these flags.
     Change(Vec<String>),
     Leave(&'a Site),
@@ -49,12 +46,23 @@ pub(crate) enum Action<'a> {
     WriteKubeconfig,
 }
 
+/// The new keys of a host.
+#[derive(Clone)]
+pub(crate) struct Configuration<'a> {
+    pub(crate) site: &'a Site,
+    pub(crate) keys: Keys,
+    changes: Vec<String>,
+    /// Whether the cluster's keys among them replace its settings.
+    pub(crate) publishes: bool,
+}
+
 impl fmt::Display for Action<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = |sites: &[&Site]| Vec::from_iter(sites.iter().map(|site| site.name())).join(", ");
         match self {
             Self::SavePassword => f.write_str("save the bucket's password on this machine"),
             Self::Send(sites) => write!(f, "copy the bucket's files to {}", names(sites)),
+            Self::Copy(sites, version) => write!(f, "copy {version} to {}", names(sites)),
             Self::Install(sites, version) => write!(f, "install {version} on {}", names(sites)),
             Self::Create(site, _) => write!(f, "create a cluster on {}", site.name()),
             Self::Join(sites) => write!(f, "join {} as {}", names(sites), sites[0].entry.role.name()),
@@ -66,10 +74,12 @@ impl fmt::Display for Action<'_> {
                     Vec::from_iter(keys.keys().cloned()).join(" and ")
                 )
             }
-            Self::Upgrade(site, version) => write!(f, "restart {} with {version}", site.name()),
+            Self::Upgrade(sites, version) => write!(f, "restart {} with {version}", names(sites)),
             Self::FinishUpgrade => f.write_str("restart cluster DNS"),
-            Self::Configure { site, changes, .. } => {
-                write!(f, "restart {} to {}", site.name(), changes.join(", "))
+            Self::Configure(batch) => {
+                let each =
+                    batch.iter().map(|one| format!("{} to {}", one.site.name(), one.changes.join(", ")));
+                write!(f, "restart {}", Vec::from_iter(each).join(" and "))
             }
             Self::Change(flags) => write!(f, "restart all hosts for trireme change {}", flags.join(" ")),
             Self::Leave(site) => write!(f, "drain {}, and delete its cluster data", site.name()),
@@ -110,11 +120,12 @@ pub(crate) fn plan<'a>(file: &ClusterFile, survey: &'a Survey) -> Result<Vec<Act
             actions.extend(
                 lead.setup().into_iter().flat_map(|setup| changes(file, setup, survey)).map(Action::Change),
             );
-            actions.extend(
-                members
-                    .iter()
-                    .filter_map(|site| configure(file, site, site.entry.address == lead.entry.address)),
-            );
+            let changed = members
+                .iter()
+                .filter_map(|site| configure(file, site, site.entry.address == lead.entry.address));
+            let changed: Vec<Configuration> = changed.collect();
+            let batches = restart_batches(&changed, |one| one.site.entry.role == Role::Worker);
+            actions.extend(batches.into_iter().map(|batch| Action::Configure(batch.to_vec())));
         }
         None => {
             new.sort_by_key(|site| site.facts.unfinished.is_none());
@@ -125,10 +136,10 @@ pub(crate) fn plan<'a>(file: &ClusterFile, survey: &'a Survey) -> Result<Vec<Act
                 .push(Action::Create(first, settings.into_iter().chain(first.entry.keys.clone()).collect()));
         }
     }
-    // The store takes one new member at a time.
-    actions.extend(
-        new.chunk_by(|one, _| one.entry.role == Role::Worker).map(|sites| Action::Join(sites.to_vec())),
-    );
+    // Whether a witness may join depends on the witnesses before it.
+    let together =
+        new.chunk_by(|one, next| one.entry.role == next.entry.role && one.entry.role != Role::Witness);
+    actions.extend(together.map(|sites| Action::Join(sites.to_vec())));
     for site in leaving {
         // A host that was removed while it was lost cannot drain itself any more.
         let member = survey.member(site);
@@ -155,7 +166,10 @@ fn packages<'a>(
 ) -> Vec<Action<'a>> {
     let Some(version) = survey.package.as_ref().map(|package| &package.version) else { return Vec::new() };
     let outdated = members.iter().filter(|site| site.facts.version != *version || site.facts.needs_restart);
-    let mut actions: Vec<Action> = outdated.map(|site| Action::Upgrade(site, version)).collect();
+    let outdated: Vec<&Site> = outdated.copied().collect();
+    let batches = restart_batches(&outdated, |site| site.entry.role == Role::Worker);
+    let mut actions: Vec<Action> =
+        batches.into_iter().map(|sites| Action::Upgrade(sites.to_vec(), version)).collect();
     // Release 1.0.0 has no record of this choice.
     if let Some(decline) =
         survey.lead().and_then(|lead| decline(file, lead)).filter(|_| !version.starts_with("1.0."))
@@ -165,8 +179,12 @@ fn packages<'a>(
     let is_unfinished = survey.lead().is_some_and(|lead| lead.facts.needs_dns_restart);
     actions.extend((is_unfinished || !actions.is_empty()).then_some(Action::FinishUpgrade));
     let bare: Vec<&Site> = new.iter().copied().filter(|site| site.facts.version != *version).collect();
+    let all = [&outdated[..], &bare].concat();
     if !bare.is_empty() {
         actions.insert(0, Action::Install(bare, version));
+    }
+    if !all.is_empty() {
+        actions.insert(0, Action::Copy(all, version));
     }
     actions
 }
@@ -192,7 +210,7 @@ fn differences(file: &ClusterFile, setup: &Setup) -> Vec<Difference> {
 }
 
 /// Values of hosts' keys are not shown, because they may be passwords.
-fn configure<'a>(file: &ClusterFile, site: &'a Site, is_lead: bool) -> Option<Action<'a>> {
+fn configure<'a>(file: &ClusterFile, site: &'a Site, is_lead: bool) -> Option<Configuration<'a>> {
     let Site { entry, facts } = site;
     let mut changes = Vec::new();
     for key in KEYS.iter().filter(|key| is_owned(key)) {
@@ -211,7 +229,7 @@ fn configure<'a>(file: &ClusterFile, site: &'a Site, is_lead: bool) -> Option<Ac
     let mut keys = select(&facts.file, |key| !is_replaced(key));
     keys.extend(select(&file.settings, |key| publishes && key.is_published()));
     keys.extend(entry.keys.clone());
-    (!changes.is_empty()).then_some(Action::Configure { site, keys, changes, publishes })
+    (!changes.is_empty()).then_some(Configuration { site, keys, changes, publishes })
 }
 
 /// The flags of each `trireme change`.

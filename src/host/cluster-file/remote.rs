@@ -2,7 +2,7 @@
 //!
 //! Invariant: a script waits for that of an interrupted run, which outlives its connection.
 
-use std::{io::Cursor, thread};
+use std::io::Cursor;
 
 use host_base::{
     Error, Result,
@@ -18,8 +18,6 @@ use crate::file::Entry;
 const RUN_LOCK: &str = "/run/trireme-apply.lock";
 const SCRIPT_LOCK: &str = "/run/trireme-apply-script.lock";
 const SSH_OPTIONS: &str = "-T -o BatchMode=yes -o ConnectTimeout=10 -o ServerAliveInterval=10 --";
-/// The most hosts that are worked on at once.
-const MAX_PARALLEL: usize = 8;
 
 pub(crate) struct Ssh {
     command: ssh::Ssh,
@@ -61,19 +59,4 @@ impl Ssh {
 
 fn on(host: &Entry) -> impl FnOnce(Error) -> Error {
     |error| Error::Refused(format!("{}: {}", host.address, error.with_cause()))
-}
-
-/// The results for all items, in their order.
-pub(crate) fn in_parallel<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
-    let batch = |items: &[T]| {
-        thread::scope(|scope| {
-            let threads: Vec<_> = items.iter().map(|item| scope.spawn(|| work(item))).collect();
-            Vec::from_iter(
-                threads
-                    .into_iter()
-                    .map(|one| one.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))),
-            )
-        })
-    };
-    items.chunks(MAX_PARALLEL).flat_map(batch).collect()
 }

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, net::IpAddr};
 
+use host_base::parallel::in_parallel;
 use host_base::{Error, Result, printable, release, ssh::Session};
 use host_config::{
     bucket, components,
@@ -23,7 +24,7 @@ use crate::{
     kubeconfig,
     package::Package,
     refusal,
-    remote::{Ssh, in_parallel},
+    remote::Ssh,
 };
 
 /// The file that a master has until cluster DNS has followed an upgrade.

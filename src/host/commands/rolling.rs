@@ -16,9 +16,11 @@ use std::{
 };
 
 use cluster::{api::connect_locally, health::Heartbeat, turns};
+use futures::future::join_all;
 use host_base::{
-    Error, Result, Steps,
+    Error, Result, StepProgress, Steps,
     error::warn,
+    parallel::{in_parallel, restart_batches},
     ssh,
     waiting::{retry, wait},
 };
@@ -93,7 +95,9 @@ impl Rollout {
     /// Lists the hosts and connects to each. `otherwise` is appended to error messages to suggest an
     /// alternative command.
     pub(crate) fn begin(setup: &Setup, ssh: &Ssh, otherwise: &str, handle: &Handle) -> Result<Self> {
-        Self::begin_with(setup, otherwise, handle, |target| ping(ssh, target, otherwise))
+        let targets = Self::list(setup, otherwise, handle)?.targets;
+        in_parallel(&targets, |target| ping(ssh, target, otherwise)).into_iter().try_for_each(|done| done)?;
+        Self::of(setup, handle.block_on(wait_for_hosts(setup))?)
     }
 
     /// Like [`Self::begin`], with another way to reach a host.
@@ -199,44 +203,74 @@ impl Rollout {
         handle: &Handle,
         work: impl Fn(&Target) -> Result<()>,
     ) -> Result<()> {
-        let host = &self.setup.host;
+        let alone = self.targets.chunks(1).collect();
+        self.roll(alone, what, steps, handle, |batch| batch.iter().map(&work).collect())
+    }
+
+    /// Like [`Self::for_each_host`], with several workers at a time. Only for work during which pods keep running.
+    /// `work` has a result for each host.
+    pub(crate) fn for_each_batch(
+        &self,
+        what: &str,
+        steps: &Steps,
+        handle: &Handle,
+        work: impl Fn(&[Target]) -> Vec<Result<()>>,
+    ) -> Result<()> {
+        let batches = restart_batches(&self.targets, |target| target.role == Role::Worker);
+        self.roll(batches, what, steps, handle, work)
+    }
+
+    fn roll(
+        &self,
+        batches: Vec<&[Target]>,
+        what: &str,
+        steps: &Steps,
+        handle: &Handle,
+        work: impl Fn(&[Target]) -> Vec<Result<()>>,
+    ) -> Result<()> {
         let mut reservation = None;
-        for target in &self.targets {
-            let done = steps.step(&format!("{} {what}", target.name), |progress| {
+        for batch in batches {
+            let names = Vec::from_iter(batch.iter().map(|target| target.name.as_str())).join(", ");
+            let title =
+                if batch.len() > 1 { format!("each of {names} {what}") } else { format!("{names} {what}") };
+            let done = steps.step(&title, |progress| {
                 // Other hosts must not restart by themselves meanwhile. A cluster that refuses writes has none that do.
                 reservation = reservation.take().or(turns::reserve()?);
                 // This master may be restarting in a turn of its own.
                 drop(Lock::wait()?);
-                let take = async {
-                    turns::take(&connect_locally(host).await?, &host.name, progress, |_| false).await
-                };
-                warn(handle.block_on(take));
-                if target.role == Role::Master && target.is_ready {
-                    let is_spared = async || {
-                        status::check_spared(&self.setup, &target.name).await.map_err(|why| why.to_string())
-                    };
-                    handle.block_on(wait(
-                        "the other masters",
-                        "this host was not changed",
-                        progress,
-                        is_spared,
-                    ))?;
-                }
-                work(target)?;
-                let admin = host.paths.admin_conf();
-                let mut heartbeat = Heartbeat::default();
-                let ready = async || {
-                    if target.is_node && !self.restarts_kubelets {
-                        heartbeat.check(&admin, &target.name).await?;
-                    }
-                    self.check_ready().await
-                };
-                handle.block_on(wait("a healthy cluster", "trireme doctor has details", progress, ready))
+                handle.block_on(self.wait_for_turn(batch, progress))?;
+                all_done(batch, work(batch))?;
+                handle.block_on(self.wait_until_healthy(batch, progress))
             });
-            done.map_err(|error| Error::Refused(format!("{}: {error}", target.name)))?;
+            done.map_err(|error| Error::Refused(format!("{names}: {error}")))?;
         }
-        handle.block_on(turns::end(host));
+        handle.block_on(turns::end(&self.setup.host));
         Ok(())
+    }
+
+    async fn wait_for_turn(&self, batch: &[Target], progress: &mut StepProgress) -> Result<()> {
+        let host = &self.setup.host;
+        warn(
+            async { turns::take(&connect_locally(host).await?, &host.name, progress, |_| false).await }.await,
+        );
+        for target in batch.iter().filter(|target| target.role == Role::Master && target.is_ready) {
+            let is_spared =
+                async || status::check_spared(&self.setup, &target.name).await.map_err(|why| why.to_string());
+            wait("the other masters", "this host was not changed", progress, is_spared).await?;
+        }
+        Ok(())
+    }
+
+    async fn wait_until_healthy(&self, batch: &[Target], progress: &mut StepProgress) -> Result<()> {
+        let admin = self.setup.host.paths.admin_conf();
+        let nodes = batch.iter().filter(|target| target.is_node && !self.restarts_kubelets);
+        let mut heartbeats: Vec<_> = nodes.map(|target| (&target.name, Heartbeat::default())).collect();
+        let ready = async || {
+            let checks = heartbeats.iter_mut().map(|(name, heartbeat)| heartbeat.check(&admin, name));
+            join_all(checks).await.into_iter().try_for_each(|checked| checked)?;
+            self.check_ready().await
+        };
+        wait("a healthy cluster", "trireme doctor has details", progress, ready).await
     }
 
     /// An error that names the hosts that were ready at the beginning and are not now.
@@ -245,6 +279,17 @@ impl Rollout {
         let missing: Vec<&str> = self.ready.difference(&now).map(String::as_str).collect();
         if missing.is_empty() { Ok(()) } else { Err(format!("not ready: {}", missing.join(", "))) }
     }
+}
+
+/// Fails with the errors of all hosts of a batch.
+fn all_done(batch: &[Target], mut results: Vec<Result<()>>) -> Result<()> {
+    if batch.len() == 1 {
+        return results.remove(0);
+    }
+    let failure =
+        |(target, done): (&Target, Result<()>)| Some(format!("on {}: {}", target.name, done.err()?));
+    let failures: Vec<String> = batch.iter().zip(results).filter_map(failure).collect();
+    if failures.is_empty() { Ok(()) } else { Err(Error::Refused(failures.join("; "))) }
 }
 
 /// The sort key that decides the order in which hosts are changed. Masters that are down or lag come first, because the

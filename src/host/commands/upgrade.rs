@@ -1,4 +1,4 @@
-//! `trireme upgrade`: installs another version on all hosts, one at a time, masters first.
+//! `trireme upgrade`: installs another version on all hosts: on the masters one at a time, then on batches of workers.
 //!
 //! A host is upgraded only when all hosts that were ready at the start are ready again. A failure stops the
 //! upgrade, and the same command continues it. To roll back, the operator runs the same command with the previous package.
@@ -18,7 +18,7 @@ use cluster::{
     api::{apply, connect, connect_locally, create_missing},
     privileged, sites, skew,
 };
-use host_base::{Changes, DryRun, Error, Result, Steps, error::warn, release};
+use host_base::{Changes, DryRun, Error, Result, Steps, error::warn, parallel::in_parallel, release};
 use host_config::{
     components::HostKind,
     settings::{Hardening, Settings, Tunnel},
@@ -128,7 +128,9 @@ fn install_or_restart(setup: &Setup, flags: &UpgradeFlags, steps: &Steps, handle
     steps.step("checks", |_| check_dependencies(&package, std::slice::from_ref(&target), &flags.ssh))?;
     changes.end_with(&format!("install {}, and restart this host's components", package.version), || {
         announce_rollback(&package, setup, steps, handle);
-        steps.step("install and restart", |_| install(&package, &target, &flags.ssh))?;
+        steps.step("install and restart", |_| {
+            send(&package, &target, &flags.ssh).and_then(|()| install(&package, &target, &flags.ssh))
+        })?;
         Ok(format!("\n{} runs {}.\n", setup.host.name, package.version))
     })
 }
@@ -155,14 +157,17 @@ fn upgrade_all(
     if plan.dry_run {
         return Ok(DryRun::report(hosts.preview(&title)));
     }
+    steps.step("copy the package to all hosts", |_| send_to_all(package, hosts.targets(), ssh))?;
     announce_rollback(package, setup, steps, handle);
-    let work = |target: &Target| {
-        install(package, target, ssh)?;
-        Entry::Upgrade.record().write_text(&(progress() + &line(&target.name)))
+    let work = |batch: &[Target]| {
+        let installed = in_parallel(batch, |target| install(package, target, ssh));
+        let record =
+            |target: &Target| Entry::Upgrade.record().write_text(&(progress() + &line(&target.name)));
+        batch.iter().zip(installed).map(|(target, done)| done.and_then(|()| record(target))).collect()
     };
-    hosts.for_each_host(&title, steps, handle, work).map_err(|error| {
+    hosts.for_each_batch(&title, steps, handle, work).map_err(|error| {
         Error::Refused(format!(
-            "{error}. The hosts after it are as they were. To go on, run the same command again. To roll back, install \
+            "{error}. The hosts after this step are as they were. To go on, run the same command again. To roll back, install \
              the previous package: trireme upgrade FORMER.deb"
         ))
     })?;
@@ -172,9 +177,22 @@ fn upgrade_all(
     Ok(format!("\nAll {count} hosts run {}.\n{notes}", package.version))
 }
 
-fn install(package: &Package, target: &Target, ssh: &Ssh) -> Result<()> {
+fn send_to_all(package: &Package, targets: &[Target], ssh: &Ssh) -> Result<()> {
+    let send = |target: &Target| send(package, target, ssh).map_err(unchanged_because_of(target));
+    in_parallel(targets, send).into_iter().collect()
+}
+
+fn send(package: &Package, target: &Target, ssh: &Ssh) -> Result<()> {
     let input = File::open(&package.file).map_err(Error::file("read", &package.file))?;
-    rolling::execute(ssh, target, &package.install_script(), input).map(drop)
+    rolling::execute(ssh, target, &package.receive_script(), input).map(drop)
+}
+
+fn install(package: &Package, target: &Target, ssh: &Ssh) -> Result<()> {
+    rolling::execute(ssh, target, &package.install_script(), io::empty()).map(drop)
+}
+
+fn unchanged_because_of(target: &Target) -> impl FnOnce(Error) -> Error {
+    |error| Error::Refused(format!("nothing was changed, because of {}: {error}", target.name))
 }
 
 /// Makes the API servers report the package's version of Kubernetes, if it is an earlier one. A failure is only shown,
@@ -218,20 +236,21 @@ fn check_host(package: &Package, target: &Target, ssh: &Ssh) -> Result<()> {
     let of_release = if release::is_oldest(&package.version) { String::new() } else { release::host_check() };
     // Release 1.0.0 exits with 2, for the unknown flag.
     let script = of_release + "trireme upgrade --check-files || [ $? != 1 ]";
-    rolling::execute(ssh, target, &script, io::empty())
-        .map(drop)
-        .map_err(|error| Error::Refused(format!("nothing was changed, because of {}: {error}", target.name)))
+    rolling::execute(ssh, target, &script, io::empty()).map(drop).map_err(unchanged_because_of(target))
 }
 
 /// Fails if [`check_host`] does, or if a host lacks packages that `package` depends on. Returns the hosts that
 /// have its version already.
 fn check_dependencies(package: &Package, targets: &[Target], ssh: &Ssh) -> Result<Vec<String>> {
     let (mut problems, mut with_version) = (String::new(), Vec::new());
-    for target in targets {
+    let examine = |target: &Target| {
         let installed = rolling::execute(ssh, target, LIST_INSTALLED, io::empty()).map_err(|error| {
             Error::Refused(format!("cannot list the packages of {}: {error}", target.name))
         })?;
-        check_host(package, target, ssh)?;
+        check_host(package, target, ssh).map(|()| installed)
+    };
+    for (target, installed) in targets.iter().zip(in_parallel(targets, examine)) {
+        let installed = installed?;
         with_version.extend(package.is_installed(&installed).then(|| target.name.clone()));
         let missing = package.missing_dependencies(&installed);
         if !missing.is_empty() {

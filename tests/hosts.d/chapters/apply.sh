@@ -34,7 +34,7 @@ created() {
     first=$!
     until_true 30 grep "The plan" "$work/applied" && refused "another trireme apply is running on h5" applied && wait $first ||
         { cat "$work/applied"; return 1; }
-    note "$(awk '/^ok/ && !/install/ { sum += $(NF - 1) } END { print sum }' "$work/applied") s without the packages (target 60 s)"
+    note "$(awk '/^ok/ && !/install|copy/ { sum += $(NF - 1) } END { print sum }' "$work/applied") s without the packages (target 60 s)"
     prints 'h3 +Ready' laptop kubectl --kubeconfig cluster.kubeconfig get nodes
 }
 

@@ -67,10 +67,10 @@ fn outcome(now: &str, roles: &str, options: &str, edit: impl FnOnce(&mut Survey)
 fn bare_hosts_become_one_cluster_also_after_an_interruption() {
     assert_eq!(
         outcome("", "worker witness master master worker", "", |_| {}),
-        "install 2 on h3, h4, h2, h1, h5; create a cluster on h3; join h4 as master; join h2 as witness; join h1, h5 as worker"
+        "copy 2 to h3, h4, h2, h1, h5; install 2 on h3, h4, h2, h1, h5; create a cluster on h3; join h4 as master; join h2 as witness; join h1, h5 as worker"
     );
     let begun = outcome("", THREE, "", |survey| survey.hosts[1].facts.unfinished = Some("init".into()));
-    assert!(begun.contains("create a cluster on h2; join h1"), "{begun}");
+    assert!(begun.contains("create a cluster on h2; join h1, h3 as master"), "{begun}");
     assert_eq!(
         outcome(THREE, THREE, "", |survey| survey.hosts[2].facts.unfinished = Some("join".into())),
         "join h3 as master"
@@ -121,7 +121,7 @@ fn an_upgrade_keeps_the_files_choices_against_safe_defaults() {
     let options = "pod-tunnel: auto, hardening: none";
     assert_eq!(
         outcome("master", "master", options, |survey| survey.hosts[0].facts.version = "1".into()),
-        "note on h1 that the cluster keeps its hardening and pod-tunnel; restart h1 with 2; restart cluster DNS"
+        "copy 2 to h1; note on h1 that the cluster keeps its hardening and pod-tunnel; restart h1 with 2; restart cluster DNS"
     );
     let recorded = |survey: &mut Survey| {
         let settings = &mut survey.hosts[0].facts.setup.as_mut().unwrap().cluster.settings;
@@ -137,7 +137,23 @@ fn an_upgrade_begins_with_the_master_that_is_down() {
         survey.hosts[2].facts.version = "1".into();
         survey.status.hosts[2].ready = false;
     };
-    assert_eq!(outcome(THREE, THREE, "", edit), "restart h3 with 2; restart h1 with 2; restart cluster DNS");
+    assert_eq!(
+        outcome(THREE, THREE, "", edit),
+        "copy 2 to h3, h1; restart h3 with 2; restart h1 with 2; restart cluster DNS"
+    );
+}
+
+#[test]
+fn workers_restart_in_batches_after_the_first() {
+    let roles = "master worker worker worker";
+    assert_eq!(
+        outcome(roles, roles, "node-label: a=b", |survey| survey
+            .hosts
+            .iter_mut()
+            .for_each(|site| site.facts.version = "1".into())),
+        "copy 2 to h1, h2, h3, h4; restart h1 with 2; restart h2 with 2; restart h3, h4 with 2; restart cluster DNS; \
+         restart h1 to set node-label; restart h2 to set node-label; restart h3 to set node-label and h4 to set node-label"
+    );
 }
 
 #[test]
@@ -146,7 +162,10 @@ fn an_upgrade_begins_with_the_master_that_lags() {
         survey.hosts.iter_mut().for_each(|site| site.facts.version = "1".into());
         survey.status.hosts[1].lag = Some(Lag { seconds: 10 });
     };
-    assert!(outcome(THREE, THREE, "", edit).starts_with("restart h2 with 2; restart h1 with 2"));
+    assert!(
+        outcome(THREE, THREE, "", edit)
+            .starts_with("copy 2 to h2, h1, h3; restart h2 with 2; restart h1 with 2")
+    );
 }
 
 #[test]
@@ -247,7 +266,7 @@ fn the_password_is_saved_and_sent_before_an_upgrade_and_never_replaced() {
     assert!(made.len() > 40 && made != check(None).unwrap().0);
     assert_eq!(
         plan,
-        "save the bucket's password on this machine; copy the bucket's files to h1; restart h1 with 2; restart cluster DNS"
+        "save the bucket's password on this machine; copy the bucket's files to h1; copy 2 to h1; restart h1 with 2; restart cluster DNS"
     );
     assert_eq!(check(Some("theirs")).unwrap(), ("theirs\n".into(), plan));
     std::fs::write(&sources[PASSWORD_FILE], "\u{feff}ours\r\n").unwrap();
