@@ -1,5 +1,5 @@
 //! Three masters in a sandbox: Trireme's as hosts run them, or Kubernetes' as kubeadm lays them out. Both have TLS on
-//! every connection and HAProxy in front of their API servers.
+//! every connection and the relay in front of their API servers.
 
 use std::path::PathBuf;
 
@@ -18,6 +18,8 @@ const NODE: [&str; 2] = ["kubelet", "proxy"];
 #[derive(Clone)]
 pub(crate) struct Programs {
     pub(crate) trireme: PathBuf,
+    /// The binary of the load balancer, which is the same for all.
+    pub(crate) relay: PathBuf,
     /// The folder with etcd and Kubernetes' programs, which replace Trireme's components.
     pub(crate) upstream: Option<PathBuf>,
 }
@@ -39,6 +41,7 @@ impl Programs {
             one_process: self.upstream.is_none(),
             master_nodes: has_nodes,
             host_settings: true,
+            relay: Some(self.relay.canonicalize()?),
             upstream: self.upstream.as_deref().map(|folder| Upstream::find(folder, &names)).transpose()?,
             flags: flags.into_iter().map(|(name, flag)| (name.into(), flag.into())).collect(),
             ..Spec::new(
@@ -81,7 +84,7 @@ impl Cluster {
         self.sandbox.hosts().into_iter().filter(|host| host.role == Role::Master).collect()
     }
 
-    /// The processes of the components. HAProxy, containerd and the pods are the same for both, and do not count.
+    /// The processes of the components. The relay, containerd and the pods are the same for both, and do not count.
     fn processes(&self) -> Result<Vec<Process>> {
         let mut found = Vec::new();
         for host in self.masters() {

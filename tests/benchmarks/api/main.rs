@@ -105,7 +105,7 @@ async fn main() -> ExitCode {
 }
 
 async fn run(Arguments { binary, benchmark }: Arguments) -> Result<()> {
-    let ours = Programs { trireme: binary.clone(), upstream: None };
+    let ours = Programs { trireme: binary.clone(), relay: binary.clone(), upstream: None };
     match benchmark {
         Benchmark::Api { parts, seconds, comparison } => {
             let work = async |round: &mut Round| Box::pin(rows::run(round, &chosen(&parts))).await;
@@ -172,7 +172,7 @@ impl Comparison {
     ) -> Result<()> {
         let kinds = [
             ("Kubernetes", self.upstream.map(|folder| Programs { upstream: Some(folder), ..ours.clone() })),
-            ("Former", self.former.map(|trireme| Programs { trireme, upstream: None })),
+            ("Former", self.former.map(|trireme| Programs { trireme, ..ours.clone() })),
             ("Trireme", Some(ours)),
         ];
         let mut kinds: Vec<_> =

@@ -44,7 +44,7 @@ pub(crate) async fn connect(kubeconfig: &Path) -> Result<Client> {
 /// Enough open connections for this many concurrent requests, and as many to each master as to the others.
 pub(crate) async fn connections(kubeconfig: &Path, requests: usize) -> Result<Vec<Client>> {
     let mut all = Vec::new();
-    // HAProxy takes the masters in turn.
+    // The relay takes the masters in turn.
     while all.len() < requests.div_ceil(STREAMS_PER_CONNECTION).next_multiple_of(MASTERS.into()) {
         let client = connect(kubeconfig).await?;
         download(&client, get("/version", JSON)?).await?;

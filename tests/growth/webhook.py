@@ -1,0 +1,1 @@
+../differential/admission/webhook.py
