@@ -258,7 +258,7 @@ mod tests {
     fn components_share_a_process_unless_a_name_aims_at_one() {
         let table = [
             ("masters nodes network disks clocks operations load everything", None),
-            ("kill-containerd stop-haproxy pause-containerd", None),
+            ("kill-containerd stop-relay pause-containerd", None),
             ("network cut-store", Some("cut-store")),
             ("masters pause-store", Some("pause-store")),
             ("components", Some("components")),

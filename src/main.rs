@@ -88,6 +88,9 @@ enum Component {
     KubeProxy(Box<proxy::Flags>),
     /// Run the cluster DNS server.
     Dns(dns::Flags),
+    /// Run the load balancer in front of the API servers. Hosts have a unit for it.
+    #[command(hide = true)]
+    Relay(relay::Flags),
     /// Low-level tools: generate certificates, kubeconfigs and bootstrap tokens, or set up envtest.
     Admin(pki::Flags),
     /// Run the host's background tasks, such as load balancer updates and certificate renewal. `trireme run`
@@ -144,6 +147,7 @@ impl Component {
             Self::Kubelet(flags) => boxed(kubelet::run(*flags, stop)),
             Self::KubeProxy(flags) => boxed(proxy::run(*flags, stop)),
             Self::Dns(flags) => boxed(dns::run(flags, stop)),
+            Self::Relay(flags) => boxed(relay::run(flags, stop)),
             Self::Admin(flags) => boxed(pki::run(flags, stop)),
             Self::Agent { kubelet } => boxed(commands::agent(kubelet, stop)),
             Self::FenceWatchdog { directory } => boxed(kubelet::fence_watchdog(directory, stop)),
@@ -189,6 +193,7 @@ impl Component {
             Self::Plane(component) => component.thread_name(),
             Self::Kubelet(_) => "kubelet",
             Self::KubeProxy(_) => "kube-proxy",
+            Self::Relay(_) => "relay",
             Self::Agent { .. } => "agent",
             _ => "trireme",
         }
@@ -197,8 +202,8 @@ impl Component {
     /// The component's Tokio runtime.
     fn runtime(&self) -> std::io::Result<Runtime> {
         let mut builder = match self {
-            // kube-proxy runs its loops in one future. With a worker thread, each timer would wake two threads.
-            Self::KubeProxy(_) => Builder::new_current_thread(),
+            // These wait in their main future. With a worker thread, each event would wake two threads.
+            Self::KubeProxy(_) | Self::Relay(_) => Builder::new_current_thread(),
             _ => Builder::new_multi_thread(),
         };
         let workers = self.of_plane().map_or(1, launch::Component::threads);

@@ -248,7 +248,7 @@ const COMPONENTS: [(&[&str], Target, &str); 8] = [
     (&["kubelet"], Target::AnyNode, "a kubelet"),
     (&["containerd"], Target::AnyNode, "a node's containerd"),
     (&["proxy"], Target::AnyNode, "a kube-proxy"),
-    (&["haproxy"], Target::Balancer, "the load balancer"),
+    (&["relay"], Target::Balancer, "the load balancer"),
 ];
 
 /// All faults, ordered by scenario.

@@ -1,4 +1,4 @@
-//! Follows HAProxy's log for the masters that it marks down.
+//! Follows the relay's log for the masters that it marks down.
 
 use std::fs;
 
@@ -8,7 +8,7 @@ use crate::history::{BALANCER, MarkDown, Recorder};
 
 /// Returns a function that records the mark-downs since its last call.
 pub(super) fn sampler<'a>(sandbox: &Sandbox, recorder: &'a Recorder) -> impl FnMut() + use<'a> {
-    let log = sandbox.host(BALANCER).map(|host| host.path("haproxy.log")).unwrap_or_default();
+    let log = sandbox.host(BALANCER).map(|host| host.path("relay.log")).unwrap_or_default();
     let read = move || masters(&fs::read_to_string(&log).unwrap_or_default());
     let mut known = read().len();
     move || {
@@ -19,22 +19,19 @@ pub(super) fn sampler<'a>(sandbox: &Sandbox, recorder: &'a Recorder) -> impl FnM
     }
 }
 
-/// The master of each mark-down. HAProxy repeats the line as a warning, and has others for the backup servers.
+/// The master of each mark-down.
 fn masters(log: &str) -> Vec<String> {
-    let master =
-        |line: &str| Some(line.strip_prefix("Server masters/")?.split_once(" is DOWN")?.0.to_owned());
-    log.lines().filter_map(master).collect()
+    let master = |line: &str| Some(line.rsplit_once(" server=")?.1.trim_matches('"').to_owned());
+    log.lines().filter(|line| line.contains(" marked down: ")).filter_map(master).collect()
 }
 
 #[cfg(test)]
 mod tests {
     #[test]
-    fn each_mark_down_counts_once() {
-        let log = "[WARNING]  (7) : Server masters/m1 is DOWN, reason: Layer4 timeout\n\
-                   Server masters/m1 is DOWN, reason: Layer4 timeout\n\
-                   Backup Server masters/m1-unready is DOWN via ports/m1\n\
-                   Server masters/m1 is UP, reason: Layer7 check passed\n\
-                   Server masters/m2 is stopping, reason: Layer7 check conditionally passed\n";
+    fn only_mark_downs_count() {
+        let log = r#"WARN relay: marked down: its port is closed server="m1"
+                     INFO relay: ready server="m1"
+                     INFO relay: draining server="m2""#;
         assert_eq!(super::masters(log), ["m1"]);
     }
 }

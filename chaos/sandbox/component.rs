@@ -61,15 +61,20 @@ pub(crate) const GATEWAY: Component = Component {
     arguments: |_, host| vec![host.path(gateway::CONFIG)],
 };
 
-const COMPONENTS: [Component; 8] = [
-    Component {
-        name: "haproxy",
-        program: "haproxy",
-        is_trireme: false,
-        namespace: NetworkNamespace::Machine,
-        roles: &[Role::Balancer],
-        arguments: |_, host| vec!["-db".into(), "-f".into(), host.path("haproxy.cfg")],
+/// The load balancer. It is no part of the control plane under test, and may come from another binary.
+pub(crate) const RELAY: Component = Component {
+    name: "relay",
+    program: "relay",
+    is_trireme: false,
+    namespace: NetworkNamespace::Host,
+    roles: &[Role::Balancer],
+    arguments: |_, host| {
+        vec![format!("--config={}", host.path(crate::balancer::CONFIG)), "--listen-stdin".into()]
     },
+};
+
+const COMPONENTS: [Component; 8] = [
+    RELAY,
     Component {
         name: "store",
         program: "store",
@@ -136,7 +141,7 @@ impl Component {
     pub(crate) fn path(&self, layout: &Layout, host: &Host) -> PathBuf {
         if host.replaces(self.name) {
             layout.upstream_programs().join(self.program)
-        } else if self.is_trireme || self.name == GATEWAY.name {
+        } else if self.is_trireme || self.roles == [Role::Balancer] {
             layout.programs().join(self.program)
         } else {
             self.program.into()
@@ -274,7 +279,7 @@ mod tests {
         check(true, "m1", &all, &["containerd", "kubelet", "trireme"]);
         check(true, "w1", &all, &["containerd", "trireme"]);
         check(true, "w1", &["store"], &[]);
-        check(true, "lb", &all, &["haproxy"]);
+        check(true, "lb", &all, &["relay"]);
     }
 
     #[test]

@@ -52,6 +52,9 @@ pub struct Spec {
     pub port: u16,
     /// The binary that all components run.
     pub binary: PathBuf,
+    /// The binary of the load balancer, if that is another one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub relay: Option<PathBuf>,
     /// Whether the Trireme components of a host share one process, as on real hosts. A master's kubelet has its own.
     #[serde(default)]
     pub one_process: bool,
@@ -86,6 +89,7 @@ impl Spec {
             workers,
             port,
             binary,
+            relay: None,
             one_process: false,
             master_nodes: false,
             host_settings: false,
@@ -116,7 +120,7 @@ impl Spec {
 /// The role of a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// HAProxy in front of the API servers.
+    /// The relay in front of the API servers.
     Balancer,
     /// Store, API server, scheduler, controller manager.
     Master,

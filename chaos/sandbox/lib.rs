@@ -4,6 +4,7 @@
 //! processes of the sandbox are signalled. `up` and `down` can be run again after any crash.
 
 pub mod api;
+pub mod balancer;
 mod cgroups;
 mod chaos_config;
 pub mod clock;
@@ -14,7 +15,6 @@ mod error;
 mod etcdctl;
 pub mod exec;
 pub mod gateway;
-mod haproxy;
 pub mod interrupt;
 pub mod layout;
 mod leader;

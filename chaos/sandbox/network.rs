@@ -83,7 +83,7 @@ pub(crate) fn link_up(layout: &Layout, host: &Host) -> bool {
 /// Clears the network state that a reboot loses: nftables rules, containers' links, routes and connections.
 pub(crate) fn reset(host: &Host) -> Result<()> {
     let script = "nft flush ruleset; conntrack -F; ss -K state all
-        iptables-legacy -t security -F; ip6tables-legacy -t security -F
+        iptables-legacy --wait -t security -F; ip6tables-legacy --wait -t security -F
         for l in $(ip -o link show | awk -F': ' '{print $2}' | cut -d@ -f1); do
             case $l in lo|eth0) ;; *) ip link del $l;; esac
         done

@@ -11,7 +11,7 @@ use super::{api, containerd, mounts, network, on_each, process};
 use crate::{Error, Host, Result};
 
 /// Cuts the power of hosts. Their links go down first, so that no peer gets a FIN or RST. Then their disks, if they
-/// have any, lose what was not synced. The namespaces stay, because HAProxy keeps the one that it has opened.
+/// have any, lose what was not synced. The namespaces stay.
 pub fn poweroff(layout: &Layout, hosts: &[Host]) -> Result<()> {
     on_each(hosts, |host| {
         network::set_link(layout, host, false)?;

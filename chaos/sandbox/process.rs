@@ -179,6 +179,8 @@ pub fn start(layout: &Layout, host: &Host, component: &Component) -> Result<()> 
     let has_clock = component.is_trireme && layout.spec.chaos.is_some() && !host.replaces(component.name);
     let pulls = component.name == "containerd" && host.is_open;
     let proxy = pulls.then(|| runtime_environment(layout)).transpose()?;
+    let is_relay = component.name == crate::component::RELAY.name;
+    let input = if is_relay { crate::balancer::outside_port(layout)? } else { Stdio::null() };
     let launch = || {
         let mut command = Command::new("setsid");
         command.args(upstream::launcher(component.name, host));
@@ -195,7 +197,7 @@ pub fn start(layout: &Layout, host: &Host, component: &Component) -> Result<()> 
             ]);
         }
         command.arg(&program).args(&arguments).current_dir(&host.folder);
-        command.stdin(Stdio::null()).stdout(log).stderr(errors).env("RUST_BACKTRACE", "1");
+        command.stdin(input).stdout(log).stderr(errors).env("RUST_BACKTRACE", "1");
         // The machine's proxies cannot be reached from a host.
         for name in PROXY_VARIABLES {
             command.env_remove(name);
@@ -237,12 +239,11 @@ pub fn start(layout: &Layout, host: &Host, component: &Component) -> Result<()> 
 
 /// The nice value of a component's session, unless it is the default.
 fn niceness(host: &Host, component: &Component) -> Option<&'static str> {
-    match component.namespace {
-        // Without CPU time, HAProxy's health checks time out and mark healthy servers down.
-        NetworkNamespace::Machine => Some(BALANCER_NICENESS),
-        NetworkNamespace::Host => {
-            (host.role == Role::Master && component.subcommand() == Some("all")).then_some(MASTER_NICENESS)
-        }
+    match host.role {
+        // Without CPU time, the balancer would delay every client.
+        Role::Balancer => Some(BALANCER_NICENESS),
+        Role::Master if component.subcommand() == Some("all") => Some(MASTER_NICENESS),
+        _ => None,
     }
 }
 

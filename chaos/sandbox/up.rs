@@ -12,7 +12,7 @@ use nix::sys::statvfs::statvfs;
 
 use super::layout::Layout;
 use super::{
-    Sandbox, api, chaos_config, component, containerd, gateway, haproxy, mounts, network, on_each, power,
+    Sandbox, api, balancer, chaos_config, component, containerd, gateway, mounts, network, on_each, power,
     process, read_spec, upstream,
 };
 use crate::{Error, Host, Result, Role, Spec, State, Steps, Upstream, exec, images};
@@ -106,6 +106,8 @@ impl Sandbox {
         for name in component::programs() {
             link(&self.spec().binary, &self.layout.programs(), name)?;
         }
+        let relay = self.spec().relay.as_ref().unwrap_or(&self.spec().binary);
+        link(relay, &self.layout.programs(), component::RELAY.program)?;
         for (name, path) in self.spec().upstream.iter().flat_map(Upstream::programs) {
             link(&path, &self.layout.upstream_programs(), component::program(name).unwrap_or(name))?;
         }
@@ -119,7 +121,7 @@ impl Sandbox {
 
     fn write_host(&self, host: &Host) -> Result<()> {
         if host.role == Role::Balancer {
-            return write(host, "haproxy.cfg", &haproxy::config(&self.layout));
+            return write(host, balancer::CONFIG, &balancer::config(&self.layout).text());
         }
         if host.role == Role::Master {
             self.write_credentials(host, "master")?;
@@ -376,7 +378,7 @@ fn preflight(root: &Path, name: &str, spec: &Spec) -> Result<Layout> {
         });
     }
     let balancer = layout.balancer();
-    let running = process::state(&balancer, component::find(&balancer, "haproxy")?) != State::Dead;
+    let running = process::state(&balancer, &component::RELAY) != State::Dead;
     if !running && TcpListener::bind(("127.0.0.1", spec.port)).is_err() {
         return Err(Error::PortTaken { port: spec.port });
     }

@@ -185,7 +185,9 @@ impl Cluster {
         };
         let process = match (process.name, host.role) {
             ("containerd" | "proxy", _) => return Ok(()),
-            ("haproxy", _) => until_stopped(Box::pin(balancer::run(&self.script))),
+            ("relay", _) => {
+                until_stopped(Box::pin(balancer::run(&self.layout, self.script.recorder.clone())))
+            }
             ("kubelet", _) | (_, Role::Worker) => {
                 until_stopped(Box::pin(kubelet::run(host.clone(), self.containers.clone())))
             }

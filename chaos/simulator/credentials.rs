@@ -49,6 +49,7 @@ pub(super) fn write(layout: &Layout) -> Result<()> {
             KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
             Authority::new("front-proxy-ca", String::new())?,
         );
+        pki::write(&sandbox::balancer::config(layout).authority, &authority.certificate, Mode::Secret)?;
         for host in &hosts {
             authority.write_kubeconfigs(host)?;
             if host.role == Role::Master {

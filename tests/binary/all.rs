@@ -1,27 +1,26 @@
 //! Tests `trireme all` with the real binary: a store and an API server in one process, used through kubectl,
 //! and how the process exits.
 
-use std::io::{BufRead, BufReader};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::port;
 
-const TRIREME: &str = env!("CARGO_BIN_EXE_trireme");
+pub(crate) const TRIREME: &str = env!("CARGO_BIN_EXE_trireme");
 /// Timeout for the process to start or exit.
-const PROCESS_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const PROCESS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A master's folder and ports.
-struct Master {
-    folder: tempfile::TempDir,
+pub(crate) struct Master {
+    pub(crate) folder: tempfile::TempDir,
     client: u16,
     peer: u16,
-    api: u16,
+    pub(crate) api: u16,
 }
 
 /// A child process that is killed on drop.
-struct Running(Child);
+pub(crate) struct Running(pub(crate) Child);
 
 impl Drop for Running {
     fn drop(&mut self) {
@@ -31,7 +30,7 @@ impl Drop for Running {
 }
 
 impl Master {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let free = || port::free().unwrap();
         let master = Self { folder: tempfile::tempdir().unwrap(), client: free(), peer: free(), api: free() };
         let folder = master.folder.path().display().to_string();
@@ -71,7 +70,7 @@ impl Master {
         ]
     }
 
-    fn start(&self) -> Running {
+    pub(crate) fn start(&self) -> Running {
         Running(all(&[self.store(), self.apiserver()]).stderr(Stdio::inherit()).spawn().unwrap())
     }
 
@@ -181,57 +180,6 @@ fn only_the_stores_threads_have_a_high_priority() {
     let threads = String::from_utf8(Command::new("ps").args(words).output().unwrap().stdout).unwrap();
     let has = |name: &str, nice: &str| threads.lines().any(|line| line.split_whitespace().eq([name, nice]));
     assert!(has("raft", "-10") && has("store", "-10") && has("apiserver", "0"), "{threads}");
-}
-
-/// Forwards each connection to a port after a second. Returns the port that it listens on.
-fn forward_slowly(port: u16) -> u16 {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let own = listener.local_addr().unwrap().port();
-    let copy = |mut from: &TcpStream, mut to: &TcpStream| {
-        let _ = std::io::copy(&mut from, &mut to);
-        let _ = to.shutdown(Shutdown::Both);
-    };
-    let forward = move |client: TcpStream| {
-        std::thread::sleep(Duration::from_secs(1));
-        let Ok(server) = TcpStream::connect(("127.0.0.1", port)) else { return };
-        std::thread::scope(|scope| {
-            scope.spawn(|| copy(&client, &server));
-            copy(&server, &client);
-        });
-    };
-    std::thread::spawn(move || {
-        listener.incoming().flatten().for_each(|client| drop(std::thread::spawn(move || forward(client))));
-    });
-    own
-}
-
-#[test]
-#[ignore = "needs HAProxy"]
-fn the_load_balancer_keeps_a_slow_server_until_it_dies() {
-    let master = Master::new();
-    let mut running = master.start();
-    master.wait_ready(&mut running);
-    let balancer = host_config::balancer::Balancer {
-        binds: vec![format!("127.0.0.1:{}", port::free().unwrap())],
-        servers: vec![("m1".into(), format!("127.0.0.1:{}", forward_slowly(master.api)))],
-        authority: master.folder.path().join("pki/ca.crt"),
-        timeouts: host_config::balancer::Timeouts::MASTER,
-        global: "",
-    };
-    let file = master.folder.path().join("haproxy.cfg");
-    std::fs::write(&file, balancer.config()).unwrap();
-    let haproxy =
-        Command::new("/usr/sbin/haproxy").args(["-db", "-f"]).arg(file).stdout(Stdio::piped()).spawn();
-    let mut haproxy = Running(haproxy.unwrap());
-    let (log, (sender, failures)) =
-        (BufReader::new(haproxy.0.stdout.take().unwrap()), std::sync::mpsc::channel());
-    let is_failure = |line: &String| line.contains("masters/m1 is DOWN");
-    std::thread::spawn(move || {
-        log.lines().map_while(Result::ok).filter(is_failure).try_for_each(|line| sender.send(line))
-    });
-    assert_eq!(failures.recv_timeout(Duration::from_secs(4)).ok(), None);
-    drop(running);
-    failures.recv_timeout(PROCESS_TIMEOUT).unwrap();
 }
 
 /// kubeadm writes a different `--initial-cluster` on each master, so the flag may differ from the membership.

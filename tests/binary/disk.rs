@@ -135,6 +135,13 @@ impl Disk {
         }
     }
 
+    /// Keeps a member from freeing space in a directory: by deleting files, or by truncating a preallocated log.
+    fn pin(&self, data: &Path) {
+        let script = r#"find "$1" -type f -exec truncate --size=+0 {} + && cp --archive --link "$1" pinned"#;
+        let mut shell = Command::new("sh");
+        assert!(shell.args(["-c", script, "sh"]).arg(data).current_dir(&self.0).status().unwrap().success());
+    }
+
     fn mount(&self, options: &[&str]) {
         let mounted = Command::new("mount").args(options).arg(self.0.path()).status().unwrap();
         assert!(mounted.success(), "this test needs root");
@@ -173,6 +180,7 @@ async fn a_full_disk_stops_the_member_until_there_is_space_and_loses_nothing() {
     }
     // A member that starts on a full disk also waits for space.
     drop(member);
+    disk.pin(&data);
     disk.fill();
     let mut member = Member::start(logs.path(), &data, &[]);
     let start = Instant::now();

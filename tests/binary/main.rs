@@ -8,6 +8,7 @@ mod clients;
 mod dev;
 mod disk;
 mod docs;
+mod relay;
 mod restore;
 
 use support::port;

@@ -50,8 +50,16 @@ runs_no() { # runs_no HOST PATTERN: no process has such a command line. A kernel
     prints_no "$2" on "$1" sh -c 'ps -eww --format args= | grep -v "^\[kworker/"'
 }
 
-runs_no_replaced_program() { # runs_no_replaced_program HOST. Kernel threads and zombies have no program
-    prints_no 'trireme \(deleted\)' on "$1" sh -c 'readlink /proc/[0-9]*/exe; readlink /proc/1/exe'
+runs_no_replaced_program() { # runs_no_replaced_program HOST, but for a relay, which finishes its connections
+    # Kernel threads and zombies have no program.
+    prints_no 'trireme \(deleted\)' on "$1" sh -c 'for one in /proc/[0-9]*; do grep -qszx relay $one/cmdline || readlink $one/exe; done
+        readlink /proc/1/exe'
+}
+
+runs_relay() { # runs_relay HOST: the load balancer is the installed program without privileges, and HAProxy has no port and no file
+    on "$1" sh -ec 'cd /proc/$(systemctl show --value --property MainPID trireme-haproxy)
+        [ "$(readlink exe)" = /usr/bin/trireme ]; grep -E "^Uid:(\s+65534){4}" status; [ ! -e /etc/trireme/haproxy.cfg ]' &&
+        prints_no haproxy on "$1" ss -Htlnp sport = :6443
 }
 
 diagnosis() { # diagnosis MASTER: prints what doctor says there. It succeeds if doctor reaches a verdict, with or without problems

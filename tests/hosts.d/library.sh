@@ -8,7 +8,7 @@
 #     step "init" on h1 trireme init
 #     step "join" join_node h2 $(on h1 trireme token create)
 #
-# Hosts are h1 to h5, at ${address[h1]} = 10.92.0.1 and so on; $endpoint is an unused address. As a container, h2 keeps the
+# Hosts are h1 to h6, at ${address[h1]} = 10.92.0.1 and so on; $endpoint is an unused address. As a container, h2 keeps the
 # cgroupfs driver. Each has kubectl, and after init or join the image trireme.local/pause:1, which is BusyBox.
 #
 #     on HOST [NAME=VALUE…] COMMAND…    runs a command as root; standard input and output are passed through
@@ -25,7 +25,7 @@
 # A panic in the output of a step, or in the journal or the DNS pods of any host, fails the script when it exits.
 # Hosts are containers (containers.sh). With TRIREME_KERNEL=uml or stock they are guests (guests.sh), and `is_guest` succeeds.
 # TRIREME_SLOWNESS multiplies the times of until_true: 10 for guests.
-# TRIREME_DEBIAN=trixie selects Debian 13 instead of 12. LINGER=SECONDS keeps the hosts that long after a failed step.
+# TRIREME_DEBIAN=trixie selects Debian 13 on a Debian 12. LINGER=SECONDS keeps the hosts that long after a failed step.
 # Debian's files (500 MB) are cached in ~/.cache/trireme, the package in target/hosts until the binary changes.
 set -uo pipefail
 [ "$(id -u)" = 0 ] || { echo "whole hosts need root: systemd-nspawn, namespaces" >&2; exit 1; }
@@ -38,7 +38,8 @@ repository=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../..")
 bin=$(realpath -m "${TRIREME_BIN:-${CARGO_TARGET_DIR:-$repository/target}/release/trireme}")
 output="$repository/target/hosts"
 package="$output/trireme.deb"
-suite="${TRIREME_DEBIAN:-bookworm}"
+# A binary that is built on Debian 13 needs its C library.
+suite="${TRIREME_DEBIAN:-$(grep -qsx VERSION_CODENAME=trixie /etc/os-release && echo trixie || echo bookworm)}"
 kernel="${TRIREME_KERNEL:-}"
 cache="${TRIREME_CACHE:-$HOME/.cache/trireme}"
 debian="$cache/debian-$suite"
@@ -53,7 +54,7 @@ shared="$work/shared"
 switch=${work##*/} # unique, because a killed run leaves its network namespaces behind
 endpoint=10.92.0.100
 gateway=10.92.0.254
-declare -A address=([h1]=10.92.0.1 [h2]=10.92.0.2 [h3]=10.92.0.3 [h4]=10.92.0.4 [h5]=10.92.0.5)
+declare -A address=([h1]=10.92.0.1 [h2]=10.92.0.2 [h3]=10.92.0.3 [h4]=10.92.0.4 [h5]=10.92.0.5 [h6]=10.92.0.6)
 mkdir -p "$shared" "$output" "$cache"
 trap finish EXIT
 
@@ -146,7 +147,8 @@ prepare() { # installs the tools for running hosts, and fetches Debian's files
 }
 
 debian_files() { # builds the root file system of a minimal Debian server
-    local packages=("${HOST_PACKAGES[@]}" "${BACKUP_PACKAGES[@]}" openssh-client openssh-server wireguard-go) scratch="$debian.new" mirror
+    # HAProxy is for the package of 1.0.0, and for an operator's own load balancer.
+    local packages=("${HOST_PACKAGES[@]}" "${BACKUP_PACKAGES[@]}" openssh-client openssh-server wireguard-go haproxy) scratch="$debian.new" mirror
     [ "$(cat "$debian/packages" 2>/dev/null)" = "${packages[*]}" ] && return 0
     rm -rf "$debian" "$debian"+* "$scratch"
     mirror=$(debian_mirror) || return 1
@@ -303,7 +305,7 @@ has_systemd() { is_off "$1" || on "$1" test -S /run/systemd/private </dev/null; 
 
 booted() { # the names of the hosts that have been booted
     local host
-    for host in h1 h2 h3 h4 h5; do [ ! -e "$work/$host/pid" ] || echo $host; done
+    for host in h{1..6}; do [ ! -e "$work/$host/pid" ] || echo "$host"; done
 }
 
 is_off() { [ ! -e "$work/$1/on" ]; } # is_off HOST

@@ -39,6 +39,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("src/shared/ping", &[]),
     ("src/shared/process", &[]),
     ("src/shared/serve", &["go-duration", "platform"]),
+    ("src/shared/relay", &["meta", "platform", "serve"]),
     ("src/shared/client", &["meta", "platform", "serve"]),
     // Components. Only the API server and the operator's commands reach the store.
     ("raft", &["etcd", "platform", "serve"]),
@@ -66,7 +67,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("src/shared/pki", &["meta", "serve"]),
     // Hosts. The scheduler is only a library here, which says on which nodes a pod could run.
     ("src/host/base", &["pki", "client", "meta", "process"]),
-    ("src/host/config", &["pki", "host-base", "meta", "serve"]),
+    ("src/host/config", &["pki", "host-base", "meta", "relay", "serve"]),
     ("src/host/machine", &["pki", "cri", "host-base", "host-config", "meta", "serve", "process"]),
     (
         "src/host/cluster",
@@ -133,9 +134,9 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     // The start of components.
     ("src/control/launch", &["apiserver", "client", "controllers", "etcd", "platform", "raft", "scheduler"]),
-    ("src/host/dev", &["pki", "client", "host-config", "machine", "meta", "platform", "serve"]),
+    ("src/host/dev", &["pki", "client", "host-config", "machine", "meta", "platform", "relay", "serve"]),
     // Harnesses.
-    ("chaos/sandbox", &["host-base", "host-config", "machine", "process"]),
+    ("chaos/sandbox", &["host-base", "host-config", "machine", "process", "relay"]),
     ("chaos/guarantees", &[]),
     ("chaos/simulation", &["platform"]),
     (
@@ -152,6 +153,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "launch",
             "platform",
             "raft",
+            "relay",
             "sandbox",
             "serve",
             "simulation",

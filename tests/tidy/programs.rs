@@ -6,6 +6,7 @@ use crate::{assert_none, code_files, read, root};
 const EXCEPTIONS: &[(&str, &str)] = &[
     ("src/build.rs", "it runs during the build"),
     ("src/shared/process/lib.rs", "it enforces the limits"),
+    ("src/shared/relay/daemon.rs", "the relay runs until systemd stops it, which also limits its start"),
     ("src/node/kubelet/fence/watchdog.rs", "the watchdog outlives the kubelet"),
     (
         "src/node/kubelet/os/cgroup/freezer.rs",

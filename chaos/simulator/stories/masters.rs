@@ -41,7 +41,7 @@ async fn longest_gap(story: &Story, servers: &[&str], after: Duration, fault: im
 }
 
 #[test]
-fn a_frozen_master_holds_no_client_for_more_than_three_seconds() {
+fn a_frozen_master_holds_no_client_for_more_than_two_seconds() {
     replicated().play(async |story| {
         for leads in [true, false] {
             let leader = story.store_leader().await;
@@ -50,7 +50,7 @@ fn a_frozen_master_holds_no_client_for_more_than_three_seconds() {
                 story.cluster.processes(frozen, None).iter().for_each(|one| one.set_paused(is_paused));
             };
             let gap = longest_gap(story, &["lb"; 6], Duration::from_secs(4), || pause(true)).await;
-            assert!((2.0..3.0).contains(&gap.as_secs_f64()), "{}: {gap:?}", frozen.name);
+            assert!((1.0..2.0).contains(&gap.as_secs_f64()), "{}: {gap:?}", frozen.name);
             pause(false);
         }
     });

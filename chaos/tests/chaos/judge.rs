@@ -160,9 +160,9 @@ fn assert_gaps_are_short(report: &Value) {
 
 /// Asserts that the load balancer drained the masters that `fault` stopped, and that no request through it failed.
 fn assert_no_request_failed(fault: &Value) {
-    let log = std::fs::read_to_string(directory("correct").join("history.logs/lb-haproxy.log")).unwrap();
+    let log = std::fs::read_to_string(directory("correct").join("history.logs/lb-relay.log")).unwrap();
     for victim in fault["victims"].as_array().unwrap().iter().filter_map(Value::as_str) {
-        assert!(log.contains(&format!("Server masters/{victim} is stopping")), "{victim} was not drained");
+        assert!(log.contains(&format!("draining server={victim:?}")), "{victim} was not drained");
     }
     let period = period(fault, 0.0);
     for call in records("call").iter().filter(|call| call["server"] == "lb" && has_failed(call)) {

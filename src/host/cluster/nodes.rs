@@ -46,7 +46,14 @@ pub async fn ready_node(setup: &Setup) -> std::result::Result<Node, String> {
         Some(node) if is_ready(&node) || setup.cluster.settings.network_plugin == NetworkPlugin::None => {
             Ok(node)
         }
-        Some(_) => Err("the Node has registered, and is not Ready yet".into()),
+        Some(node) => {
+            let ready = node.status.into_iter().flat_map(|status| status.conditions).flatten();
+            let why = ready.filter(|one| one.type_ == "Ready").find_map(|one| one.message);
+            Err(format!(
+                "the Node has registered, and is not Ready yet{}",
+                why.map(|why| format!(": {why}")).unwrap_or_default()
+            ))
+        }
         None => Err("the Node has not registered yet".into()),
     }
 }

@@ -1,12 +1,11 @@
 //! `trireme agent`: the background tasks of a running host. The agent tracks the cluster's masters and
 //! settings, keeps the firewall open for pods, offers the API on loopback, and records that the host's configuration
 //! works. On a master it also renews certificates, labels the Node, spreads the DNS pods, makes backups, applies add-ons, keeps
-//! Traefik's redirects, copies local volumes, approves kubelets' certificates after a takeover, records the history for `trireme doctor`, and closes
-//! HAProxy's stale connections. On a node it imports image archives.
+//! Traefik's redirects, copies local volumes, approves kubelets' certificates after a takeover, and records the history for `trireme doctor`.
+//! On a node it imports image archives.
 //!
 //! This file has the loops; the modules below have one pass of each job.
 
-mod balancer;
 mod cluster_info;
 mod dns;
 mod images;
@@ -72,9 +71,6 @@ pub async fn agent(is_kubelet: bool, stop: CancellationToken) -> Result<()> {
     let is_server = setup.host.is_server();
     let info_changed = Notify::new();
     let has_traefik = watch::Sender::new(false);
-    // In a task of its own, because the other loops block this one while they run programs.
-    let _balancer =
-        is_server.then(|| AbortOnDropHandle::new(tokio::spawn(restarting("balancer", balancer_loop))));
     // The loops run concurrently, because tracking the masters hangs while the store has no quorum.
     tokio::join!(
         stop.run_until_cancelled(mark_config_good(setup.unit())),
@@ -145,15 +141,6 @@ async fn loopback_loop() {
         let served = AbortOnDropHandle::new(tokio::spawn(loopback::serve())).await;
         warn_once(served.unwrap_or(Ok(())), &mut last_error);
         tokio::time::sleep(MIN_PAUSE).await;
-    }
-}
-
-async fn balancer_loop() {
-    let mut closed = balancer::Closed::new();
-    let mut last_error = String::new();
-    loop {
-        tokio::time::sleep(balancer::POLL_INTERVAL).await;
-        warn_once(balancer::close_stale_sessions(&mut closed).await, &mut last_error);
     }
 }
 

@@ -171,7 +171,7 @@ fn prepare(setup: &Setup, endpoint: &str, request: &Request, job: &Job, changes:
 }
 
 /// Returns the address of `endpoint` if the masters are to serve it as a virtual IP. In that case, fails if
-/// this host lacks HAProxy or keepalived.
+/// this host lacks keepalived.
 pub(crate) fn virtual_ip(endpoint: &str) -> Result<Option<IpAddr>> {
     let address = unused_address(endpoint)?;
     if address.is_some() {

@@ -147,7 +147,7 @@ pub enum Command {
     /// Import container images on a node that has no registry access.
     #[command(subcommand)]
     Image(ImageCommand),
-    /// Upgrade or downgrade all hosts, one at a time, masters first.
+    /// Upgrade or downgrade all hosts: masters one at a time, then workers in batches.
     Upgrade(UpgradeFlags),
     /// Drain and reboot hosts, one at a time, with this master last.
     Reboot(RebootFlags),

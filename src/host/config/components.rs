@@ -305,7 +305,7 @@ fn apiserver(cluster: &Cluster, host: &Host, found: &Inventory) -> Vec<String> {
         words.extend(flags(&[("shutdown-delay-duration", "2s".into())]));
     }
     if !cluster.virtual_addresses().is_empty() {
-        // HAProxy listens on the same port at the virtual IP.
+        // The relay listens on the same port at the virtual IP.
         words.extend(flags(&[("bind-address", host.address.to_string())]));
     } else {
         words.extend(wildcard("bind-address", host));

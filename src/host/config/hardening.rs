@@ -117,7 +117,7 @@ pub(super) enum Service {
     Kubelet,
     /// It programs the network, enters the networks of pods for pings, and writes backups wherever it is told to.
     ControlPlane,
-    Haproxy,
+    Relay,
     Keepalived,
 }
 
@@ -139,9 +139,7 @@ pub(super) fn unit_limits(level: Hardening, service: Service) -> String {
         _ if level == Hardening::None => &[],
         Service::Kubelet => &[ALL, KUBELET],
         Service::ControlPlane => &[ALL, BUT_KUBELET, CONTROL_PLANE],
-        Service::Haproxy => {
-            &[ALL, BUT_KUBELET, BALANCER, "ProtectSystem=strict\nProtectKernelTunables=yes\n"]
-        }
+        Service::Relay => &[ALL, BUT_KUBELET, BALANCER, "ProtectSystem=strict\nProtectKernelTunables=yes\n"],
         Service::Keepalived => &[ALL, BUT_KUBELET, BALANCER, "ProtectSystem=full\n"],
     };
     parts.concat()

@@ -29,7 +29,7 @@ pub mod time;
 pub mod units;
 pub mod values;
 
-/// A path as one word for a shell or for HAProxy, in quotes only if it needs them.
+/// A path as one word for a shell, in quotes only if it needs them.
 pub fn quoted(path: &std::path::Path) -> String {
     let text = path.to_string_lossy();
     shlex::try_quote(&text).unwrap_or_default().into_owned()

@@ -18,6 +18,8 @@ pub const ADDONS_DIR: &str = "/etc/trireme/manifests";
 pub const PASSWORD_FILE: &str = "/etc/trireme/backup.password";
 pub const BUCKET_CREDENTIALS_FILE: &str = "/etc/trireme/backup.credentials";
 pub const BUCKET_CA_FILE: &str = "/etc/trireme/backup.ca.crt";
+pub const RELAY_CONFIG: &str = "/etc/trireme/relay.yaml";
+/// A host that 1.0.0 has set up has this file until its relay replaces HAProxy.
 pub const HAPROXY_CONFIG: &str = "/etc/trireme/haproxy.cfg";
 pub const KEEPALIVED_CONFIG: &str = "/etc/trireme/keepalived.conf";
 pub const RUNTIME_PROXY_FILE: &str = "/etc/trireme/runtime-proxy.env";

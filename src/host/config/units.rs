@@ -14,13 +14,14 @@ use crate::{
 };
 
 /// The systemd slice that holds all of Trireme's units. It is a sibling of the pods' cgroup, so its resource
-/// weights compete with all pods taken together.
+/// weights compete with all pods taken together. The CPU weight is that of about 13 cores' pods. With the highest one, a busy
+/// master would leave its pods under 1 % of the CPU, and they would fail their probes.
 ///
 /// The files of Secrets' volumes are charged to the kubelet, which writes them, and before Linux 6.4 a tmpfs cannot refuse
 /// swap. The limit is on the slice, because the charge passes to it when the kubelet's unit restarts.
 pub const SLICE: (&str, &str) = (
     "trireme.slice",
-    "[Unit]\nDescription=Trireme: the components of this host\n\n[Slice]\nCPUWeight=10000\nIOWeight=10000\nMemoryLow=512M\n\
+    "[Unit]\nDescription=Trireme: the components of this host\n\n[Slice]\nCPUWeight=500\nIOWeight=10000\nMemoryLow=512M\n\
      MemorySwapMax=0\n",
 );
 

@@ -8,18 +8,19 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use futures::future::{join_all, select_all};
+use relay::{Backend, Health, Relay, Server};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::process::Child;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
 
 use crate::control::{self, Change, Request};
 use crate::folder::{Folder, OwnFolder};
 use crate::layout::{Layout, Place};
 use crate::master::Master;
 use crate::objects::Objects;
-use crate::relay::{Health, Relay, Server};
 use crate::signals::{self, Received};
 use crate::view::{Row, State, View, say};
 use crate::{Error, Flags, START_TIMEOUT, child, node};
@@ -63,10 +64,18 @@ pub(crate) fn run(flags: &Flags, verbosity: Option<u8>) -> Result<ExitCode, Erro
         let control = control::listen(folder)?;
         let (listener, endpoint) = listen(flags.port).await?;
         let layout = Layout::create(&folder.path, endpoint, flags.masters)?;
-        let relay = Relay::new(layout.places.iter().map(|place| place.api.address).collect());
+        let backends = layout
+            .places
+            .iter()
+            .map(|place| Backend { name: place.name.clone(), address: place.api.address });
+        let relay = Relay::new(backends.collect());
         let tls = serve::crypto::client().with_root_certificates(serve::pem::roots(&layout.authority())?);
         let mut tasks = JoinSet::new();
-        tasks.spawn(relay.clone().run(listener.into(), tls.with_no_client_auth()));
+        tasks.spawn(relay.clone().serve(
+            vec![listener.into()],
+            tls.with_no_client_auth(),
+            CancellationToken::new(),
+        ));
         let client = client::connect(&folder.kubeconfig(), "trireme-dev").await?;
         let mut cluster = Cluster {
             flags,

@@ -15,7 +15,6 @@ mod layout;
 mod master;
 pub mod node;
 mod objects;
-mod relay;
 mod signals;
 mod view;
 

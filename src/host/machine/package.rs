@@ -8,12 +8,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use host_base::{Error, Result, release, ssh::with_package};
+use host_base::{
+    Error, Result, release,
+    ssh::{receive_package, with_package},
+};
 use process::Limit;
 
 /// The shell command that lists a host's packages for [`Package::missing_dependencies`].
 pub const LIST_INSTALLED: &str =
     r"dpkg-query --show --showformat '${db:Status-Status}\t${Package}\t${Version}\t${Provides}\n'";
+
+const RECEIVED_FILE: &str = "/var/cache/trireme-upgrade.deb";
 
 /// A package for this machine's architecture.
 pub struct Package {
@@ -62,9 +67,14 @@ impl Package {
         })
     }
 
-    /// The shell script that installs this package from its standard input, and restarts the host's components.
+    /// The shell script that keeps this package from its standard input.
+    pub fn receive_script(&self) -> String {
+        receive_package(RECEIVED_FILE, &self.sha256)
+    }
+
+    /// The shell script that installs the received package, and restarts the host's components.
     pub fn install_script(&self) -> String {
-        with_package("/var/cache/trireme-upgrade.deb", &self.sha256, "dpkg --install $file")
+        with_package(RECEIVED_FILE, &self.sha256, "dpkg --install $file")
             + "; sync --file-system /usr/bin /var/lib/dpkg; trireme upgrade --here"
     }
 

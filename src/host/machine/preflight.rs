@@ -277,19 +277,16 @@ fn runtime(host: &Host) -> Findings {
     if host.is_node() { NodeRuntime::of(host).problems() } else { Findings::default() }
 }
 
-/// Fails if this host cannot run its load balancer. A master needs HAProxy and keepalived; a worker needs
-/// HAProxy and a free API port.
+/// Fails if this host cannot run its load balancer. A master needs keepalived, and a worker a free API port.
 pub fn check_balancer(role: Role) -> Result<()> {
-    let (programs, ports): (&[_], &[_]) = match role {
-        Role::Master => (&["haproxy", "keepalived"], &[]),
-        Role::Worker => (&["haproxy"], &[API_PORT]),
+    let problem = match role {
+        Role::Master => {
+            (!exec::is_installed("keepalived")).then(|| missing_packages_message(&["keepalived"]))
+        }
+        Role::Worker => ports_in_use_message(&[API_PORT]).filter(|_| is_port_in_use(&API_PORT)),
     };
-    let lacking: Vec<&str> =
-        programs.iter().copied().filter(|program| !exec::is_installed(program)).collect();
-    let taken: Vec<u16> = ports.iter().copied().filter(is_port_in_use).collect();
-    let missing = (!lacking.is_empty()).then(|| missing_packages_message(&lacking));
-    let confined = selinux::is_enforcing().then(selinux::balancer_problem);
-    ready_unless(missing.into_iter().chain(ports_in_use_message(&taken)).chain(confined).collect())
+    let confined = (role == Role::Master && selinux::is_enforcing()).then(selinux::balancer_problem);
+    ready_unless(problem.into_iter().chain(confined).collect())
 }
 
 fn missing_packages_message(names: &[&str]) -> String {

@@ -15,8 +15,8 @@ runs_pod() { # cluster DNS runs from an image that init has made of the binary
         until_true 30 prints '^Address: 10\.96\.0\.1$' k exec shell -- nslookup kubernetes.default.svc.cluster.local
 }
 
-other_layout() { # containerd searches its default folder, and HAProxy is as if built from its source
-    on h2 sh -ec 'mv /usr/lib/cni /usr/libexec; mv /usr/bin/busybox /usr/sbin; mv /usr/sbin/haproxy /usr/local/sbin
+other_layout() { # containerd searches its default folder, keepalived is as if built from its source, and there is no HAProxy
+    on h2 sh -ec 'mv /usr/lib/cni /usr/libexec; mv /usr/bin/busybox /usr/sbin; mv /usr/sbin/keepalived /usr/local/sbin; rm /usr/sbin/haproxy
         sed -i /bin_dir/d /etc/containerd/config.toml; systemctl restart containerd
         rm /etc/os-release; printf "%s\n" ID=rocky "ID_LIKE=\"rhel centos fedora\"" >/etc/os-release'
 }
@@ -31,7 +31,7 @@ with_selinux() { # with_selinux MODE COMMAND…: only the command sees that mode
 }
 
 names_selinux() {
-    refused "needs HAProxy, which SELinux" with_selinux 1 trireme init --endpoint $endpoint && absent h2 /etc/trireme/host.json &&
+    refused "needs keepalived, which SELinux" with_selinux 1 trireme init --endpoint $endpoint && absent h2 /etc/trireme/host.json &&
         prints "warning: SELinux is enforcing" with_selinux 1 trireme init --dry-run &&
         prints_no SELinux eval 'with_selinux 0 trireme init --dry-run --endpoint $endpoint 2>&1'
 }

@@ -66,7 +66,7 @@ step "h4: trireme join --master" on h4 $master
 step "h2 has a cloud's MTU" on h2 ip link set eth0 mtu 1460
 step "h2: trireme join" join_node h2 $join
 step "they use it, and run none of their own" eval 'on h2 grep -F api.test:8443 /etc/kubernetes/kubelet.conf &&
-    writes h4 && on h1 test ! -e /etc/trireme/haproxy.cfg && on h2 test ! -e /etc/trireme/haproxy.cfg'
+    writes h4 && on h1 test ! -e /etc/trireme/relay.yaml && on h2 test ! -e /etc/trireme/relay.yaml'
 step "a pod on h2" eval 'on h1 kubectl apply -f - <<<"$slow" && on h1 kubectl wait --for=condition=Ready pod/slow --timeout=60s'
 step "it has its host's MTU" eval 'on h1 kubectl exec slow -- grep -x 1460 /sys/class/net/eth0/mtu && on h2 ip link set eth0 mtu 1500'
 step "it resolves a name outside the cluster" until_true 60 eval \

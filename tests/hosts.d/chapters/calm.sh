@@ -20,14 +20,14 @@ reserved() { # reserved HOST: both units are in a slice that outweighs the pods,
         [ $(($(numfmt --from=auto "$capacity") - $(numfmt --from=auto "$allocatable"))) -gt $((256 << 20)) ]
 }
 
-# The process, the store's term, and the changes that HAProxy and keepalived have logged on each master, and the holders of the
+# The process, the store's term, and the changes that the relay and keepalived have logged on each master, and the holders of the
 # election Leases.
 control_planes() {
     local host
     for host in h1 h2 h3; do
         on $host systemctl show --property MainPID trireme &&
             on $host busybox wget -qO- http://127.0.0.1:2381/metrics | grep '^etcd_server_term ' &&
-            on $host journalctl --unit trireme-haproxy --unit trireme-keepalived --grep 'is DOWN|Entering \w+ STATE' || return 1
+            on $host journalctl --unit trireme-haproxy --unit trireme-keepalived --grep 'marked down|Entering \w+ STATE' || return 1
     done
     k --namespace kube-system get leases kube-scheduler kube-controller-manager \
         --output 'jsonpath={range .items[*]}{.spec.holderIdentity} {.spec.leaseTransitions}{"\n"}{end}'
@@ -65,6 +65,11 @@ starved() {
     until_true 25 eval '[ $((SECONDS - begun)) -gt 20 ]' && k delete daemonset greedy
 }
 
+busy() { # busy HOST: for 15 s, its slice has more work than all cores can do, and no probe of the app times out
+    on "$1" systemd-run --wait --slice trireme.slice sh -c 'for _ in $$(seq $$((4 * $$(nproc)))); do timeout 15 sha256sum /dev/zero & done; wait' &&
+        prints_no 'pod/web.*deadline exceeded' k get events
+}
+
 out_of_memory() { # out_of_memory HOST: the kernel has killed a pod's process there, or the kubelet has evicted the pod
     on "$1" journalctl --unit containerd --unit kubelet --grep 'TaskOOM event|evicting a pod pod=greedy'
 }
@@ -74,5 +79,6 @@ step "each has 2 GiB of memory" each small h1 h2 h3
 three_masters --endpoint $endpoint
 step "CPU and memory are reserved for the control plane" each reserved h1 h2 h3
 step "h2's kubelet is killed: the store and the pods go on" undisturbed polled app_polled h1 kubelet_killed h2
+step "a busy control plane leaves its pods enough CPU" app_polled h1 busy h1
 step "pods take all CPU and memory: nothing moves, the API answers" undisturbed polled starved
 step "the nodes are Ready, and the app runs" until_true 30 eval 'master_nodes h1 h2 h3 && spread'

@@ -102,7 +102,7 @@ step "only for one master" eval 'rule h4 input accept "ip saddr ${address[h2]} t
     finds h1 "^h4: its kubelet at ${address[h4]} does not answer h2," && no_rules h4 && content'
 step "a store member loses large packets" eval 'member_lags && content'
 
-follows_haproxy() { # each master in turn is the only one whose HAProxy runs
+follows_relay() { # each master in turn is the only one whose relay runs
     local host other
     for host in h1 h2 h3; do
         on $host systemctl start trireme-haproxy || return 1
@@ -111,7 +111,7 @@ follows_haproxy() { # each master in turn is the only one whose HAProxy runs
     done
     on h1 systemctl start trireme-haproxy && on h2 systemctl start trireme-haproxy && content
 }
-step "the virtual IP follows HAProxy" follows_haproxy
+step "the virtual IP follows the relay" follows_relay
 
 balancer=(trireme-keepalived trireme-haproxy)
 step "the virtual IP cannot move" eval 'on h2 systemctl stop "${balancer[@]}" && on h3 systemctl stop "${balancer[@]}" &&

@@ -41,6 +41,16 @@ as_master() { # as_master HOST
     join_node "$1" $master
 }
 
+slow_rules() { # slow_rules HOST: its kube-proxy needs 3 s more for the first rules that have the app's node port
+    on "$1" install /dev/stdin /usr/local/sbin/nft <<'SCRIPT'
+#!/bin/sh
+case " $* " in *" - "*) ;; *) exec /usr/sbin/nft "$@" ;; esac
+rules=$(cat)
+case $rules in *30080*) rm -f "$0" && sleep 3 ;; esac
+printf '%s\n' "$rules" | /usr/sbin/nft "$@"
+SCRIPT
+}
+
 declined() { # the confirmation prompt is declined at a terminal
     on h4 sysctl net.ipv4.ip_forward=0 || return 1
     { until_true 60 grep -F "Go on?" "$work/refused" >&2 && echo n; } |
@@ -96,7 +106,9 @@ step "a clock that is ahead is refused" refused "ahead of that of the cluster" s
 step "and one before the certificates begin" refused "behind that of the cluster" shifted -3000000 h4 $join
 step "a master's name is refused to a worker" refused "has a master h1 already" on h4 $join --name h1
 step "another host's address is refused" refused "is not this host's" on h4 $join --address ${address[h1]}
-target=15 step "h4: trireme join" join_node h4 $join
+step "h4 is slow to apply its rules" slow_rules h4
+target=18 step "h4: trireme join" join_node h4 $join
+step "its node port answers at once" eval 'ip netns exec "$switch" curl -fsS --max-time 20 "http://${address[h4]}:30080/" && absent h4 /usr/local/sbin/nft'
 step "joining twice changes nothing" prints "Nothing was changed" on h4 $join
 step "it has no taint" until_true 60 prints_no . k get node h4 --output 'jsonpath={.spec.taints}'
 step "the app gets a pod on the worker" eval 'k scale deployment web --replicas=4 && rolled_out'

@@ -86,7 +86,7 @@ step "externalIPs are for administrators" only_for_admins
 step "the units are confined" confined
 step "every listener closes a silent connection" all_ports
 step "the API server works beside 10,000 of them" served_beside "${address[h1]}" 6443 /api
-step "also through HAProxy" served_beside $endpoint 6443 /api
+step "also through the relay" served_beside $endpoint 6443 /api
 step "and so does a kubelet" served_beside "${address[h2]}" 10250 /healthz
 step "hardening: cis" hardened cis
 step "h3: trireme join" join_node h3 $join

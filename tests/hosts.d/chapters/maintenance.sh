@@ -176,8 +176,8 @@ step "a pod with a local volume" volume
 step "pods ping each other, and the link is watched" observe
 step "systemd takes 3 s to reload" gaps 0 0 slow_reload
 step "containerd is upgraded" gaps 0 0 upgrade containerd
-step "HAProxy is upgraded" gaps 0 0 upgrade haproxy
-step "Trireme's HAProxy restarts, as with needrestart" gaps 0 8 restart h1 trireme-haproxy
+step "the relay reloads" gaps 0 0 on h1 systemctl reload trireme-haproxy
+step "the relay restarts, as with needrestart" gaps 0 8 restart h1 trireme-haproxy
 step "NetworkManager restarts" gaps 0 0 restart h2 NetworkManager
 step "systemd-networkd renews its lease" gaps 0 0 new_lease h1 networkctl renew eth0
 step "fstrim leaves the volume its space and its data" gaps 0 0 trim

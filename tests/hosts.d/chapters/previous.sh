@@ -145,6 +145,7 @@ step "a pod with volumes, and a static pod" eval 'database && fill && static_pod
 step "two namespaces with pods" namespaces
 step "a host with a pod of 0.1.0 refuses the package" old_pod_is_refused
 step "trireme upgrade, no request fails" polled app_polled h4 upgraded trireme
+step "the relay has replaced HAProxy" each runs_relay h1 h2 h3
 step "the masters' flags are in config.yaml" each has_moved_flags h1 h2 h3
 step "the cluster is as it was" as_before
 step "back to the previous release, no request fails" polled app_polled h4 upgraded previous

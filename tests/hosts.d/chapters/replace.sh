@@ -56,10 +56,10 @@ connections = [ask(http.client.HTTPSConnection(sys.argv[1], 6443, timeout=int(sy
 print("connected", flush=True)
 print(*sorted(set(ThreadPoolExecutor(30).map(use, connections))))'
 
-connect_before_reload() { # HAProxy's former process on h1 has busy connections to every master
+connect_before_reload() { # the relay's former process on h1 has busy connections to every master
     serve python3 -c "$busy" $endpoint "$work/enough" $((10 * slowness)) && until_true 20 grep -x connected "$work/served.log" &&
         prints "inet $endpoint/" on h1 ip address && on h1 systemctl reload trireme-haproxy &&
-        until_true 10 eval '[ "$(on h1 pgrep --count --uid haproxy)" -ge 2 ]'
+        until_true 10 eval '[ "$(on h1 pgrep --count --full "trireme relay")" -ge 2 ]'
 }
 
 only_lost_ones_closed() { # none of these connections has hung, and those to the other masters still work
@@ -80,11 +80,11 @@ step "h3: trireme leave, no request fails" polled app_polled h1 on h3 trireme le
 step "its pod has moved" until_true 20 moved_from h3
 step "nothing of it is left" clean h3
 master=$(on h1 trireme token create --master)
-# The join reloads HAProxy. Its former process has the standbys' connections to h2 when h2 is lost.
+# The join reloads the relay. Its former process has the standbys' connections to h2 when h2 is lost.
 step "h2 leads the controllers" eval 'on h1 systemctl restart trireme && until_true 30 leads h2'
 step "h3 joins again, and gets a pod" eval 'join_node h3 $master && spread'
 
-step "a client connects, and HAProxy reloads" connect_before_reload
+step "a client connects, and the relay reloads" connect_before_reload
 step "a master that answers is not removed" refused "still answers" on h1 trireme remove h2
 step "h2 is lost: trireme remove" eval 'lose_power h2 && until_true 60 on h1 trireme remove h2'
 step "its Node is deleted, and its pod replaced" until_true 30 eval 'master_nodes h1 h3 && moved_from h2'

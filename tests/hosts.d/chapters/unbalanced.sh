@@ -6,11 +6,11 @@ accepts() { # accepts HOST NUMBER: iptables' FORWARD chain has that number of ru
     on "$1" iptables --wait 5 -S FORWARD | gives "$2" awk '/comment "?trireme"? / { rules++ } END { print rules + 0 }'
 }
 
-# HAProxy's health checks keep one connection of their own to each master, which carries no client's request.
+# The relay keeps one connection of its own to each master, which carries no client's request.
 declare -A checks
-find_checks() { # find_checks HOST: of its connections to h1, that one has sent the most segments
+find_checks() { # find_checks HOST: of its connections to h1, that one has received the most segments
     checks[$1]=$(on "$1" ss -HtniO state established dst "${address[h1]}:6443" |
-        sed -E 's/^[0-9 ]+ ([0-9.:]+) .* data_segs_out:([0-9]+) .*/\2 \1/' | sort -n | tail -1 | cut -d' ' -f2 | grep :)
+        sed -E 's/^[0-9 ]+ ([0-9.:]+) .* data_segs_in:([0-9]+) .*/\2 \1/' | sort -n | tail -1 | cut -d' ' -f2 | grep :)
 }
 
 moved() { # moved HOST: the host's API connections go to masters other than h1
@@ -31,9 +31,8 @@ join=$(on h4 trireme token create)
 step "an address twice is refused" refused "stands twice" on h3 ${join/$all/$all,${address[h4]}}
 join=${join/$all/${address[h2]}:6443,$all}
 step "h3: trireme join, past an address that does not answer" join_node h3 $join
-step "h2 knows the later masters" until_true 30 on h2 grep -F "${address[h5]}:6443" /etc/trireme/haproxy.cfg
-# Debian's own HAProxy runs too. The brackets keep pgrep from matching the shell's own command line.
-step "and its former balancer has ended" until_true 10 on h2 sh -c '[ "$(pgrep -fc "[/]etc/trireme/haproxy.cfg")" = 2 ]'
+step "h2 knows the later masters" until_true 30 on h2 grep -F "${address[h5]}:6443" /etc/trireme/relay.yaml
+step "its relay has no privileges" until_true 10 runs_relay h2
 for host in h2 h3; do step "$host drops forwarded packets, as with Docker" on $host iptables --wait 5 -P FORWARD DROP; done
 step "those of pods are accepted" until_true 30 eval 'accepts h2 2 && accepts h3 2'
 step "an app on both workers" app

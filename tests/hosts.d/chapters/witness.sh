@@ -9,7 +9,7 @@ only_the_store() {
     prints_no ':(6443|102[0-9][0-9]) ' on h3 ss -Hltn && refused NotFound k get node h3 && refused "runs no pods" on h3 trireme node enable
 }
 
-not_balanced() { on h1 grep -F ${address[h2]} /etc/trireme/haproxy.cfg && greps_none h1 -F ${address[h3]} /etc/trireme/haproxy.cfg; }
+not_balanced() { on h1 grep -F ${address[h2]} /etc/trireme/relay.yaml && greps_none h1 -F ${address[h3]} /etc/trireme/relay.yaml; }
 
 hosts h1 h2 h3
 step "h1: trireme init, with a virtual IP and a tunnel" join_node h1 trireme init --endpoint $endpoint --pod-tunnel vxlan

@@ -10,7 +10,7 @@ use host_base::{
     os::{address, exec},
 };
 use host_config::{
-    balancer::{self, HAPROXY_UNIT, KEEPALIVED_UNIT},
+    balancer::{self, KEEPALIVED_UNIT, RELAY_UNIT},
     components::{API_PORT, url},
     setup::Setup,
 };
@@ -39,13 +39,13 @@ pub(super) async fn hand_over(setup: &Setup) -> Result<()> {
     asked.into_iter().for_each(warn);
     sleep(GRACE_PERIOD).await;
     // This ends the watches, and then keepalived gives the address up.
-    block_in_place(|| exec::systemctl(&["stop", HAPROXY_UNIT])).map(drop)
+    block_in_place(|| exec::systemctl(&["stop", RELAY_UNIT])).map(drop)
 }
 
 /// Starts the load balancer of a host that does not reboot after all.
 pub(super) fn cancel(setup: &Setup) -> Result<()> {
     if balancer::unit_names(setup).contains(&KEEPALIVED_UNIT) {
-        exec::systemctl(&["start", HAPROXY_UNIT, KEEPALIVED_UNIT])?;
+        exec::systemctl(&["start", RELAY_UNIT, KEEPALIVED_UNIT])?;
     }
     Ok(())
 }

@@ -18,7 +18,7 @@ use host_base::{
     waiting::retry_blocking,
 };
 use host_config::{
-    balancer::{HAPROXY_UNIT, KEEPALIVED_UNIT},
+    balancer::{KEEPALIVED_UNIT, RELAY_UNIT},
     components::{API_PORT, Host, Role},
     paths::LOCAL_ADDRESS_FILE,
     setup::Setup,
@@ -99,7 +99,7 @@ fn halt(setup: &Setup, reason: Error) -> Error {
     }
     tracing::error!("{reason}");
     // Units that this host does not have make systemctl fail.
-    let _ = exec::systemctl(&["stop", KEEPALIVED_UNIT, HAPROXY_UNIT]);
+    let _ = exec::systemctl(&["stop", KEEPALIVED_UNIT, RELAY_UNIT]);
     let mut own = vec!["stop"];
     own.extend(Unit::of(&setup.host).iter().map(|unit| unit.name()));
     if setup.host.is_master_node() && copies::kubelet_runs() {

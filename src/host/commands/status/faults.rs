@@ -81,18 +81,20 @@ pub(super) enum Fault {
 pub(super) enum Service {
     ControlPlane,
     Kubelet,
-    Haproxy,
+    /// Hosts publish it by the name of its unit.
+    #[serde(rename = "haproxy")]
+    Relay,
     Keepalived,
 }
 
 impl Service {
-    const ALL: [Self; 4] = [Self::ControlPlane, Self::Kubelet, Self::Haproxy, Self::Keepalived];
+    const ALL: [Self; 4] = [Self::ControlPlane, Self::Kubelet, Self::Relay, Self::Keepalived];
 
     fn unit(self) -> &'static str {
         match self {
             Self::ControlPlane => Unit::ControlPlane.name(),
             Self::Kubelet => Unit::Worker.name(),
-            Self::Haproxy => balancer::HAPROXY_UNIT,
+            Self::Relay => balancer::RELAY_UNIT,
             Self::Keepalived => balancer::KEEPALIVED_UNIT,
         }
     }
@@ -101,7 +103,7 @@ impl Service {
         match self {
             Self::ControlPlane => "this master serves neither the store nor the API",
             Self::Kubelet => "no pod starts or stops on this host",
-            Self::Haproxy => "this host cannot pass requests on to the masters, or serve a virtual IP",
+            Self::Relay => "this host cannot pass requests on to the masters, or serve a virtual IP",
             Self::Keepalived => "the virtual IP cannot move to this master",
         }
     }
@@ -318,7 +320,7 @@ mod tests {
     fn a_unit_that_is_only_starting_is_no_fault() {
         let names = Service::ALL.map(Service::unit);
         let found: Vec<_> = stopped(&names, "running\n\nstart\n\nauto-restart\n\ndead\n").collect();
-        assert_eq!(found, [Service::Haproxy, Service::Keepalived].map(Fault::Stopped));
+        assert_eq!(found, [Service::Relay, Service::Keepalived].map(Fault::Stopped));
         let text = found[1].problem("m2", ipnet::IpNet::default().into()).to_string();
         assert!(
             text.contains("virtual IP cannot move") && text.contains("systemctl start trireme-keepalived ")

@@ -180,10 +180,7 @@ fn only_current_records_of_other_hosts_count() {
         |name: &str| HostReport { version: Some("new".into()), ..HostReport::example(name, "10.0.0.1") };
     let hosts = [host("m1"), host("m2"), HostReport { ready: false, ..host("m3") }, host("w1"), host("w2")];
     let records = |host: &HostReport| {
-        Some(record(
-            if host.name == "w2" { "downgraded" } else { "new" },
-            &[Fault::Stopped(Service::Haproxy)],
-        ))
+        Some(record(if host.name == "w2" { "downgraded" } else { "new" }, &[Fault::Stopped(Service::Relay)]))
     };
     let found = publish::evaluate(&Setup::example(Role::Master), &hosts, true, records);
     let places: Vec<&str> = found.problems.iter().map(|problem| problem.at.as_str()).collect();

@@ -7,10 +7,10 @@ use std::{
 
 use host_base::{Error, Result};
 use host_config::{
-    balancer::{self, HAPROXY_UNIT, KEEPALIVED_UNIT},
+    balancer::{self, KEEPALIVED_UNIT, RELAY_UNIT},
     components::{Cluster, Host, HostKind, Master, Role, unnamed_masters},
     options::Options,
-    paths::{HAPROXY_CONFIG, HOST_JSON, KEEPALIVED_CONFIG, ROOT_KUBECONFIG, RUNTIME_PROXY_FILE},
+    paths::{HOST_JSON, KEEPALIVED_CONFIG, RELAY_CONFIG, ROOT_KUBECONFIG, RUNTIME_PROXY_FILE},
     runtime::Runtime,
     settings::{Settings, Tunnel},
     setup::Setup,
@@ -189,8 +189,8 @@ impl Model {
         let file = units::file(unit);
         assert_eq!(self.loaded[&file], self.state.files[&file], "systemd has an earlier {unit}");
         let setup: Setup = serde_json::from_str(self.text(HOST_JSON)).unwrap();
-        if unit == HAPROXY_UNIT {
-            self.balancers.insert(unit, self.text(HAPROXY_CONFIG).into());
+        if unit == RELAY_UNIT {
+            self.balancers.insert(unit, self.text(RELAY_CONFIG).into());
         } else if unit == KEEPALIVED_UNIT {
             self.balancers.insert(unit, balancer::served_by(self.text(KEEPALIVED_CONFIG)).collect());
         } else if unit == Unit::ControlPlane.name() {
@@ -198,7 +198,7 @@ impl Model {
                 setup.host.is_server() && setup.cluster.virtual_addresses().is_empty();
         }
         assert!(
-            !(self.has_wildcard_listener && self.state.active.contains(HAPROXY_UNIT)),
+            !(self.has_wildcard_listener && self.state.active.contains(RELAY_UNIT)),
             "port 6443 is in use"
         );
     }
@@ -208,7 +208,7 @@ impl Machine for Model {
     fn facts(&self, setup: &Setup) -> Result<Facts> {
         Ok(Facts {
             program: "/usr/bin/trireme".into(),
-            balancer_programs: balancer::PROGRAMS.map(Into::into),
+            keepalived: "/usr/sbin/keepalived".into(),
             interface: "eth0".into(),
             uplinks: Uplinks { accepting: vec!["eth0".into()], recorded: None },
             drop_ins: drop_ins::ALL.iter().filter(|_| !setup.host.is_witness()).collect(),

@@ -6,7 +6,7 @@ use std::{
 };
 
 use host_config::{
-    balancer::{self, HAPROXY_UNIT, KEEPALIVED_UNIT},
+    balancer::{self, KEEPALIVED_UNIT, RELAY_UNIT},
     options::Options,
     paths::HostPaths,
     units::{self, Unit},
@@ -102,7 +102,7 @@ impl Action {
     pub(super) fn is_optional(&self) -> bool {
         match self {
             Self::Update(file) => file.part == Part::DropIn && file.text.is_some(),
-            Self::Reload(Reader::Unit(unit)) => ![HAPROXY_UNIT, KEEPALIVED_UNIT].contains(unit),
+            Self::Reload(Reader::Unit(unit)) => ![RELAY_UNIT, KEEPALIVED_UNIT].contains(unit),
             Self::Link(link) => !link.is_needed,
             Self::Edit(setting) => *setting == Setting::SystemdDriver,
             Self::MarkStale(_) | Self::Unmark(_) | Self::Warn(_) | Self::Sync => true,
@@ -184,20 +184,26 @@ pub(super) fn plan(wanted: &Description, observed: &Observed, goal: Goal<'_>) ->
         }
         Goal::FirstCertificates(_) | Goal::Certificates(_) => plan.certificates(),
         Goal::Masters => {
-            plan.files(&[Part::Haproxy]);
-            if plan.stale.contains(&Reader::Unit(HAPROXY_UNIT)) && wanted.running.contains(&HAPROXY_UNIT) {
-                plan.actions.push(Action::Reload(Reader::Unit(HAPROXY_UNIT)));
+            if wanted.running.contains(&RELAY_UNIT) {
+                plan.files(&[Part::Relay, Part::RelayUnit]);
+                plan.actions.extend(plan.stale.take(&Reader::Systemd).map(Action::Reload));
+            } else {
+                plan.files(&[Part::Relay]);
+            }
+            if plan.stale.contains(&Reader::Unit(RELAY_UNIT)) && wanted.running.contains(&RELAY_UNIT) {
+                plan.actions.push(Action::Reload(Reader::Unit(RELAY_UNIT)));
             }
             // The agent tries again for as long as `host.json` has the former masters.
             plan.files(&[Part::Record]);
         }
         Goal::Running(restarts) => plan.run(restarts),
-        Goal::Stopped => plan.remove(&[Part::Unit]),
+        Goal::Stopped => plan.remove(&[Part::Unit, Part::RelayUnit]),
         Goal::Clean => plan.remove(&[
             Part::Unit,
             Part::Slice,
             Part::DropIn,
-            Part::Haproxy,
+            Part::Relay,
+            Part::RelayUnit,
             Part::Keepalived,
             Part::Kernel,
         ]),
@@ -220,13 +226,21 @@ impl Planner<'_> {
         self.actions.push(Action::Sync);
         self.files(&[Part::Record]);
         self.stop_units();
-        self.files(&[Part::DropIn, Part::Haproxy, Part::Keepalived, Part::Kubelet, Part::Slice, Part::Unit]);
+        self.files(&[
+            Part::DropIn,
+            Part::Relay,
+            Part::RelayUnit,
+            Part::Keepalived,
+            Part::Kubelet,
+            Part::Slice,
+            Part::Unit,
+        ]);
         self.restrict();
         self.reload_all();
         let starts = self.starts();
-        // An API server that has started without a virtual IP listens on all addresses, so HAProxy could not bind.
+        // An API server that has started without a virtual IP listens on all addresses, so the relay could not bind.
         if let [Unit::ControlPlane, others @ ..] = restarts
-            && starts.contains(&HAPROXY_UNIT)
+            && starts.contains(&RELAY_UNIT)
             && self.observed.active.contains(Unit::ControlPlane.name())
         {
             self.actions.push(Action::Restart(Unit::ControlPlane));

@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use host_config::{
-    balancer::{self, HAPROXY_DROP_IN, HAPROXY_UNIT, KEEPALIVED_UNIT},
+    balancer::{self, KEEPALIVED_UNIT, RELAY_DROP_IN, RELAY_UNIT},
     components::{Host, host_of},
     kubelet,
     options::Options,
-    paths::{HAPROXY_CONFIG, HOST_JSON, KEEPALIVED_CONFIG, KERNEL_FILES},
+    paths::{HAPROXY_CONFIG, HOST_JSON, KEEPALIVED_CONFIG, KERNEL_FILES, RELAY_CONFIG},
     settings::{Hardening, NetworkPlugin},
     setup::Setup,
     units::{self, SLICE, Unit},
@@ -26,13 +26,13 @@ use crate::{
 pub(super) struct Facts {
     /// The path of this program.
     pub(super) program: PathBuf,
-    pub(super) balancer_programs: [PathBuf; 2],
+    pub(super) keepalived: PathBuf,
     /// The interface with the host's address, if the host serves a virtual IP.
     pub(super) interface: String,
     pub(super) uplinks: Uplinks,
     /// The drop-ins that the machine's other programs need.
     pub(super) drop_ins: Vec<&'static DropIn>,
-    /// The hash of the cluster's CA bundle, which HAProxy reads only at a reload.
+    /// The hash of the cluster's CA bundle, which the relay reads only at a reload.
     pub(super) authority: String,
     pub(super) has_encryption_config: bool,
     /// The kubelet's file, if defaults may be added to it.
@@ -77,7 +77,9 @@ pub(super) enum Part {
     Kernel,
     Record,
     DropIn,
-    Haproxy,
+    Relay,
+    /// It names the program that reads the relay's file, so the two change together.
+    RelayUnit,
     Keepalived,
     Kubelet,
     Unit,
@@ -157,7 +159,7 @@ pub(super) fn file(path: impl Into<PathBuf>, part: Part, reader: Option<Reader>)
 /// The description of a host that has left its cluster. It lists all that [`render`] can fill in.
 pub(super) fn nothing(host: &Host) -> Description {
     // The kubelet needs the API until it has stopped, and the virtual IP must move before this control plane stops.
-    let mut stopped = vec![KEEPALIVED_UNIT, HAPROXY_UNIT];
+    let mut stopped = vec![KEEPALIVED_UNIT, RELAY_UNIT];
     for unit in Unit::of(host) {
         stopped.insert(if *unit == Unit::ControlPlane { stopped.len() } else { 0 }, unit.name());
     }
@@ -166,13 +168,16 @@ pub(super) fn nothing(host: &Host) -> Description {
     for one in &drop_ins::ALL {
         files.push(file(one.file, Part::DropIn, Some(one.reader.map_or(Reader::Systemd, Reader::Unit))));
     }
-    files.push(file(HAPROXY_CONFIG, Part::Haproxy, Some(Reader::Unit(HAPROXY_UNIT))));
+    files.push(file(RELAY_CONFIG, Part::Relay, Some(Reader::Unit(RELAY_UNIT))));
     files.push(file(KEEPALIVED_CONFIG, Part::Keepalived, Some(Reader::Unit(KEEPALIVED_UNIT))));
     files.push(file(units::file(SLICE.0), Part::Slice, Some(Reader::Systemd)));
-    files.push(file(HAPROXY_DROP_IN, Part::Unit, Some(Reader::Systemd)));
+    files.push(file(RELAY_DROP_IN, Part::Unit, Some(Reader::Systemd)));
     for name in &stopped {
-        files.push(file(units::file(name), Part::Unit, Some(Reader::Systemd)));
+        let part = if *name == RELAY_UNIT { Part::RelayUnit } else { Part::Unit };
+        files.push(file(units::file(name), part, Some(Reader::Systemd)));
     }
+    // It goes last, because HAProxy's unit needs it.
+    files.push(file(HAPROXY_CONFIG, Part::Relay, Some(Reader::Unit(RELAY_UNIT))));
     Description { files, stopped, ..Description::default() }
 }
 
@@ -211,7 +216,7 @@ pub(super) fn render(setup: &Setup, facts: &Facts) -> Description {
     for unit in Unit::of(host) {
         all.run(unit.name(), unit.text(&facts.program, settings.hardening));
     }
-    for (name, text) in balancer::units(setup, &facts.balancer_programs) {
+    for (name, text) in balancer::units(setup, &facts.program, &facts.keepalived) {
         all.run(name, text);
     }
     if settings.hardening == Hardening::Cis && host.is_node() {

@@ -104,8 +104,7 @@ impl Machine for System<'_> {
         let has_virtual_ip = balancer::unit_names(setup).contains(&KEEPALIVED_UNIT);
         Ok(Facts {
             program: exec::installed_program()?,
-            balancer_programs: balancer::PROGRAMS
-                .map(|name| exec::find(name).unwrap_or_else(|| Path::new("/usr/sbin").join(name))),
+            keepalived: exec::find("keepalived").unwrap_or_else(|| "/usr/sbin/keepalived".into()),
             interface: if has_virtual_ip { address::interface(host.address)? } else { String::new() },
             uplinks: kernel::Uplinks::read(Path::new("/")),
             drop_ins: drop_ins::needed(host).collect(),

@@ -5,10 +5,10 @@ mod node;
 use std::path::Path;
 
 use host_config::{
-    balancer::HAPROXY_UNIT,
+    balancer::RELAY_UNIT,
     change::{ChangeRequest, Plan, State, advance},
     components::{HostKind, Master},
-    paths::{HOST_JSON, KEEPALIVED_CONFIG},
+    paths::{HAPROXY_CONFIG, HOST_JSON, KEEPALIVED_CONFIG, RELAY_CONFIG},
     settings::{Hardening, NetworkPlugin},
 };
 
@@ -73,7 +73,7 @@ fn a_host_with_other_or_missing_files_is_upgraded_to_a_new_one() {
         let new = Model::of(&setup);
         let mut other = new.clone();
         other.state.files.values_mut().for_each(|text| text.insert(0, '\n'));
-        other.balancers.entry(HAPROXY_UNIT).and_modify(String::clear);
+        other.balancers.entry(RELAY_UNIT).and_modify(String::clear);
         let mut missing = new.clone();
         missing.state.files.clear();
         missing.state.sysctls.clear();
@@ -132,7 +132,7 @@ fn only_a_host_with_our_pod_network_closes_it_at_a_boot() {
 }
 
 #[test]
-fn a_new_authority_reloads_haproxy_and_a_new_timeout_does_not_move_the_virtual_ip() {
+fn a_new_authority_reloads_the_relay_and_a_new_timeout_does_not_move_the_virtual_ip() {
     let setup = master_with_virtual_ip();
     let mut model = Model::of(&setup);
     model.authority = "rotated".into();
@@ -144,11 +144,31 @@ fn a_new_authority_reloads_haproxy_and_a_new_timeout_does_not_move_the_virtual_i
     assert_eq!(
         lines(&model, &setup, Goal::Running(&[])),
         [
-            "write /etc/trireme/haproxy.cfg",
+            "write /etc/trireme/relay.yaml",
             "write /etc/trireme/keepalived.conf",
             "reload trireme-haproxy.service"
         ]
     );
+}
+
+#[test]
+fn the_relay_replaces_haproxy_by_a_reload() {
+    let setup = master_with_virtual_ip();
+    let mut model = Model::of(&setup);
+    model.state.files.remove(Path::new(RELAY_CONFIG));
+    model.state.files.insert(HAPROXY_CONFIG.into(), "global".into());
+    model.state.files.insert(units::file(RELAY_UNIT), "ExecStart=haproxy".into());
+    for goal in [Goal::Masters, Goal::Running(&[])] {
+        let expected = [
+            "write /etc/trireme/relay.yaml",
+            "write /etc/systemd/system/trireme-haproxy.service",
+            "remove /etc/trireme/haproxy.cfg",
+            "reload systemd",
+            "reload trireme-haproxy.service",
+        ];
+        assert_eq!(lines(&model, &setup, goal), expected);
+        assert_eq!(assert_resumes(&model, &setup, goal), Model::of(&setup));
+    }
 }
 
 #[test]

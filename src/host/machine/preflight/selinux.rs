@@ -1,4 +1,4 @@
-//! SELinux, for which Trireme has no policy. The policy of Fedora and RHEL keeps HAProxy from the API's port.
+//! SELinux, for which Trireme has no policy. The policy of Fedora and RHEL confines keepalived to its own files.
 
 use std::fs;
 
@@ -10,5 +10,5 @@ pub(super) fn is_enforcing() -> bool {
 }
 
 pub(super) fn balancer_problem() -> String {
-    format!("this host needs HAProxy, which SELinux keeps from the API's port. {WARNING}")
+    format!("this host needs keepalived, which SELinux confines. {WARNING}")
 }
