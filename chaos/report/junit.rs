@@ -2,7 +2,7 @@
 //!
 //! Upstream's results are left out, because a CI system would count their failures against Trireme.
 
-use maud::{PreEscaped, html};
+use maud::{Html, html};
 
 use super::measure::counted;
 use super::summary::{Status, Summary};
@@ -13,7 +13,7 @@ pub(super) fn render(summary: &Summary) -> String {
     let (failures, skipped) = (summary.rules(Status::Broken), summary.rules(Status::Unobserved));
     let setup = &summary.setup;
     let document = html! {
-        (PreEscaped(r#"<?xml version="1.0" encoding="UTF-8"?>"#))
+        (Html::from_already_escaped_const(r#"<?xml version="1.0" encoding="UTF-8"?>"#))
         testsuites {
             testsuite name="chaos" tests=(summary.findings.len()) failures=(failures) errors="0" skipped=(skipped) {
                 properties {

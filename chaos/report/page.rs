@@ -2,7 +2,7 @@
 //!
 //! The verdict and the headline figures come first, then the timelines, rules, violations and faults.
 
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 
 use super::canvas::Axis;
 use super::measure::{Distribution, Gap, counted, grouped, or_dash};
@@ -37,7 +37,7 @@ pub(super) fn render(trireme: Run<'_>, upstream: &[Run<'_>]) -> String {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 title { (trireme.verdict) ": chaos run, seed " (trireme.setup.seed) }
-                style { (PreEscaped(include_str!("page.css"))) }
+                style { (Html::from_already_escaped_const(include_str!("page.css"))) }
             }
             body {
                 (verdict(trireme))
@@ -58,7 +58,7 @@ pub(super) fn render(trireme: Run<'_>, upstream: &[Run<'_>]) -> String {
     page.into_string()
 }
 
-fn verdict(trireme: &Summary) -> Markup {
+fn verdict(trireme: &Summary) -> Html {
     let setup = &trireme.setup;
     html! {
         header class=(if trireme.verdict == Verdict::Pass { "pass" } else { "fail" }) {
@@ -75,7 +75,7 @@ fn verdict(trireme: &Summary) -> Markup {
 }
 
 /// The headline figures, with one row for each system.
-fn figures(systems: &[&Summary]) -> Markup {
+fn figures(systems: &[&Summary]) -> Html {
     let percentiles =
         |of: &Distribution| html! { td { b { (or_dash(of.p99)) } small { "p50 " (or_dash(of.p50)) } } };
     html! {
@@ -105,7 +105,7 @@ fn figures(systems: &[&Summary]) -> Markup {
 }
 
 /// The rules, with one column for each system. All systems have the same rules in the same order.
-fn rules(trireme: &Summary, systems: &[&Summary]) -> Markup {
+fn rules(trireme: &Summary, systems: &[&Summary]) -> Html {
     html! {
         section {
             h2 { "Rules" }
@@ -133,11 +133,11 @@ fn rules(trireme: &Summary, systems: &[&Summary]) -> Markup {
     }
 }
 
-fn badge(status: Status) -> Markup {
+fn badge(status: Status) -> Html {
     html! { span.badge.good[status == Status::Held].bad[status == Status::Broken] { (status.label()) } }
 }
 
-fn violations(summary: &Summary) -> Markup {
+fn violations(summary: &Summary) -> Html {
     html! {
         @for (finding, status) in summary.violated() {
             section id=[(!summary.setup.upstream).then_some(finding.rule.name)] {
@@ -156,7 +156,7 @@ fn violations(summary: &Summary) -> Markup {
     }
 }
 
-fn faults(summary: &Summary) -> Markup {
+fn faults(summary: &Summary) -> Html {
     html! {
         section {
             details open[!summary.setup.upstream] {
@@ -184,7 +184,7 @@ fn faults(summary: &Summary) -> Markup {
     }
 }
 
-fn definitions() -> Markup {
+fn definitions() -> Html {
     html! {
         section {
             h2 { "Definitions" }

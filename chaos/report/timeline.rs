@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::canvas::{Axis, BUCKET_WIDTH, BUCKETS, Scale, WIDTH, pack, rectangle};
 use super::measure::{Elapsed, Gap, MILLISECOND, latency};
@@ -34,10 +34,10 @@ const DECADES: [(Time, &str); 4] =
 struct Lane {
     title: &'static str,
     height: usize,
-    content: Markup,
+    content: Html,
 }
 
-pub(super) fn render(history: &History, summary: &Summary, axis: Axis) -> Markup {
+pub(super) fn render(history: &History, summary: &Summary, axis: Axis) -> Html {
     let mut lanes = vec![faults(&summary.faults, axis)];
     lanes.extend(LEADER_ROLES.map(|(office, title)| leaders(history, office, title, axis)));
     lanes.push(write_gaps(history, axis));
@@ -68,7 +68,7 @@ pub(super) fn render(history: &History, summary: &Summary, axis: Axis) -> Markup
 }
 
 /// Renders the legend: the color of each host that was a leader, and the colors of the other marks.
-pub(super) fn legend(history: &History) -> Markup {
+pub(super) fn legend(history: &History) -> Html {
     let hosts: BTreeSet<_> = history.leaders.iter().filter_map(|leader| leader.host.as_ref()).collect();
     let marks = [("p50", "p50"), ("p99", "p99"), ("restart", "restart"), ("violation", "violation")];
     html! {
@@ -210,7 +210,7 @@ fn counts(title: &'static str, class: &str, values: &[Option<u64>], height: usiz
 }
 
 /// Draws the grid lines of a logarithmic scale of durations.
-fn decades(scale: &Scale) -> Markup {
+fn decades(scale: &Scale) -> Html {
     html! {
         @for (duration, label) in DECADES.into_iter().filter(|(duration, _)| scale.range.contains(duration)) {
             path.grid d={ "M0 " (scale.y(duration)) "H" (WIDTH) } {}
@@ -220,7 +220,7 @@ fn decades(scale: &Scale) -> Markup {
 }
 
 /// One tooltip for each series of equal values that are at least `threshold`.
-fn tooltips(values: &[Option<u64>], scale: &Scale, threshold: u64, text: impl Fn(u64) -> String) -> Markup {
+fn tooltips(values: &[Option<u64>], scale: &Scale, threshold: u64, text: impl Fn(u64) -> String) -> Html {
     let series = values.chunk_by(PartialEq::eq).scan(0, |x, equal| {
         let span = *x..*x + equal.len() * BUCKET_WIDTH;
         *x = span.end;
