@@ -17,7 +17,7 @@ mod requests;
 mod serving_certs;
 mod worker;
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use client::tasks::restarting;
 use cluster::{
@@ -27,16 +27,19 @@ use cluster::{
 use host_base::{Result, error::warn_once};
 use host_config::{
     components::{Host, Role},
+    paths::{ADDONS_DIR, HOST_JSON, IMAGE_FOLDER},
     setup::Setup,
     units::Unit,
 };
 use machine::{
-    firewall,
+    firewall, keys,
     records::{
         last_known_good::{LastKnownGood, TRIAL_PERIOD},
         setup,
     },
+    watched_dir,
 };
+use platform::files::FileWatch;
 use tokio::sync::{Notify, watch};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use volume_manager::manager;
@@ -48,7 +51,7 @@ use crate::{
 
 /// The interval for checking the masters, their health, the firewall and this host's address.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// The interval at which a worker without a local load balancer looks for changes that its watch has missed.
+/// The interval at which a loop that waits for events looks for changes that had none.
 const SLOW_POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// The interval at which a host with outdated settings looks for its turn.
 const TURN_POLL_INTERVAL: Duration = Duration::from_secs(3);
@@ -78,7 +81,7 @@ pub async fn agent(is_kubelet: bool, stop: CancellationToken) -> Result<()> {
         job("address", &stop, address_loop),
         job("loopback", &stop, loopback_loop),
         job("uncordon", &stop, || uncordon_loop(&setup.host)),
-        job("certificate approval", &stop, || approval_loop(is_server)),
+        job("certificate approval", &stop, || approval_loop(&setup.host)),
         job("watches", &stop, || watch_loop(&info_changed)),
         job("faults", &stop, status::publish_faults),
         job("history", &stop, || history_loop(is_master)),
@@ -169,12 +172,31 @@ async fn watch_loop(info_changed: &Notify) {
     }
 }
 
+/// Adds a folder to a watch on another thread, because it may be a network mount.
+async fn watching(mut files: FileWatch, folder: &'static str) -> FileWatch {
+    let add = move || {
+        files.add_tree(Path::new(folder));
+        files
+    };
+    tokio::task::spawn_blocking(add).await.unwrap_or_default()
+}
+
 async fn image_import_loop(host: &Host) {
     let mut last_error = String::new();
     let mut is_first = true;
+    let mut files = FileWatch::default();
     loop {
-        warn_once(images::import(host, std::mem::take(&mut is_first)).await, &mut last_error);
-        tokio::time::sleep(images::POLL_INTERVAL).await;
+        files = watching(files, IMAGE_FOLDER).await;
+        files.add(&host.paths.runtime);
+        let done = images::import(host, std::mem::take(&mut is_first)).await;
+        let is_imported = matches!(done, Ok(true));
+        warn_once(done.map(drop), &mut last_error);
+        if is_imported {
+            files.changed(SLOW_POLL_INTERVAL).await;
+            tokio::time::sleep(watched_dir::DEBOUNCE).await;
+        } else {
+            tokio::time::sleep(images::RETRY_INTERVAL).await;
+        }
     }
 }
 
@@ -184,10 +206,21 @@ async fn manifest_loop(is_server: bool, has_traefik: &watch::Sender<bool>) {
     }
     let mut last_error = String::new();
     let mut addons = manifests::Addons::default();
+    let mut files = FileWatch::default();
+    // The API server in this process has only just started.
+    let mut pause = manifests::RETRY_INTERVAL;
     loop {
-        // Sleep first: the API server in this process has only just started.
-        tokio::time::sleep(manifests::POLL_INTERVAL).await;
-        warn_once(addons.tick().await, &mut last_error);
+        files.changed(pause.saturating_sub(watched_dir::DEBOUNCE)).await;
+        files = watching(files, ADDONS_DIR).await;
+        files.add(Path::new(HOST_JSON));
+        // After this, each file is either stable or has raised an event.
+        tokio::time::sleep(watched_dir::DEBOUNCE).await;
+        let done = addons.tick().await;
+        pause = match done {
+            Ok(()) => addons.next_pass().unwrap_or(SLOW_POLL_INTERVAL),
+            Err(_) => manifests::RETRY_INTERVAL,
+        };
+        warn_once(done, &mut last_error);
         has_traefik.send_replace(addons.has_traefik());
     }
 }
@@ -197,18 +230,25 @@ async fn redirect_loop(has_traefik: &watch::Sender<bool>) {
     loop {
         let follow = async { redirects::follow(&connect_as_agent(&setup::read()?.host).await?).await };
         warn_once(redirects::with_traefik(has_traefik, Box::pin(follow)).await, &mut last_error);
-        tokio::time::sleep(manifests::POLL_INTERVAL).await;
+        tokio::time::sleep(manifests::RETRY_INTERVAL).await;
     }
 }
 
-async fn approval_loop(is_server: bool) {
-    if !is_server {
+async fn approval_loop(host: &Host) {
+    if !host.is_server() {
         return;
     }
+    let pki = host.paths.pki();
     let mut last_error = String::new();
+    let mut files = FileWatch::default();
     loop {
         tokio::time::sleep(serving_certs::POLL_INTERVAL).await;
-        warn_once(serving_certs::approve().await, &mut last_error);
+        files.add(&pki);
+        if keys::cluster_ca_signs_kubelets(&pki) {
+            warn_once(serving_certs::approve().await, &mut last_error);
+        } else {
+            files.changed(SLOW_POLL_INTERVAL).await;
+        }
     }
 }
 

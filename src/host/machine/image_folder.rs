@@ -136,6 +136,15 @@ pub fn step(host: &Host) -> Result<bool> {
     })
 }
 
+/// Whether every archive has been imported, so that only a change of the folder brings new work.
+pub fn is_imported() -> Result<bool> {
+    let imports = read();
+    let files = watched_dir::list(Path::new(IMAGE_FOLDER), &EXTENSIONS)?;
+    Ok(files.iter().all(|(name, stamp)| {
+        imports.get(name).is_some_and(|import| import.stamp == *stamp && import.failure.is_none())
+    }))
+}
+
 /// Imports an archive now and copies it into the folder. Returns the names of its images.
 pub fn add(host: &Host, archive: &Path) -> Result<Vec<String>> {
     change(host, |imports| {

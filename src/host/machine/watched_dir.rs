@@ -6,14 +6,15 @@ use std::{
     io::ErrorKind,
     os::unix::fs::MetadataExt,
     path::Path,
+    time::Duration,
 };
 
 use host_base::{Error, Result};
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 /// A file that changed less than this long ago may still be being written.
-const DEBOUNCE: SignedDuration = SignedDuration::from_secs(1);
+pub const DEBOUNCE: Duration = Duration::from_secs(1);
 
 /// Identifies a version of a file without reading it.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -41,7 +42,7 @@ impl FileVersion {
 
     /// Whether the writer seems to have finished.
     pub fn is_stable(self, now: Timestamp) -> bool {
-        now.duration_since(self.changed).abs() >= DEBOUNCE
+        now.duration_since(self.changed).unsigned_abs() >= DEBOUNCE
     }
 }
 

@@ -1,6 +1,6 @@
 //! Waits for changes of files, so that a loop need not read them every second. Also the limit of open files.
 
-use std::{io, path::Path, time::Duration};
+use std::{fs, io, path::Path, time::Duration};
 
 use rustix::{
     fs::inotify::{self, CreateFlags, WatchFlags},
@@ -45,7 +45,30 @@ impl FileWatch {
     /// Watches a file, or the entries of a folder. Call it before each read, because the path may have been replaced.
     pub fn add(&mut self, path: &Path) {
         let reads = WatchFlags::ACCESS | WatchFlags::OPEN | WatchFlags::CLOSE_NOWRITE;
-        let add = |events| inotify::add_watch(events, path, WatchFlags::ALL_EVENTS - reads);
+        self.subscribe(path, WatchFlags::ALL_EVENTS - reads);
+    }
+
+    /// Watches a folder with its subfolders and the targets of its links, except hidden ones. If it does not exist, this
+    /// watches for its creation.
+    pub fn add_tree(&mut self, folder: &Path) {
+        if let Some(parent) = folder.parent() {
+            self.subscribe(parent, WatchFlags::CREATE | WatchFlags::MOVED_TO);
+        }
+        if folder.is_symlink() || folder.exists() {
+            self.add(folder);
+        }
+        let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+        for entry in entries.filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b".")) {
+            match entry.file_type() {
+                Ok(kind) if kind.is_dir() => self.add_tree(&entry.path()),
+                Ok(kind) if kind.is_symlink() => self.add(&entry.path()),
+                _ => {}
+            }
+        }
+    }
+
+    fn subscribe(&mut self, path: &Path, flags: WatchFlags) {
+        let add = |events| inotify::add_watch(events, path, flags | WatchFlags::MASK_ADD);
         self.is_incomplete |= self.events.as_ref().is_none_or(|events| add(events).is_err());
     }
 
@@ -65,22 +88,46 @@ impl FileWatch {
 mod tests {
     use super::*;
 
+    async fn ends(watch: &mut FileWatch, seconds: u64) -> bool {
+        timeout(Duration::from_secs(seconds), watch.changed(Duration::from_secs(600))).await.is_ok()
+    }
+
+    #[tokio::test]
+    async fn a_tree_is_watched_from_its_creation_on_and_through_its_links() {
+        let root = tempfile::tempdir().unwrap();
+        let folder = root.path().join("folder");
+        let target = root.path().join("target");
+        fs::write(&target, "one").unwrap();
+        let mut watch = FileWatch::default();
+        watch.add_tree(&folder);
+        fs::write(&target, "two").unwrap();
+        assert!(!ends(&mut watch, 2).await, "neither a missing folder nor its neighbour ends the wait");
+        let changes: [&dyn Fn() -> io::Result<()>; 4] = [
+            &|| fs::create_dir_all(folder.join("inner")),
+            &|| std::os::unix::fs::symlink(&target, folder.join("inner/link")),
+            &|| fs::write(&target, "three"),
+            &|| fs::remove_dir_all(&folder),
+        ];
+        for change in changes {
+            watch.add_tree(&folder);
+            change().unwrap();
+            assert!(ends(&mut watch, 60).await);
+        }
+    }
+
     #[tokio::test]
     async fn a_write_or_a_missing_path_ends_the_wait_and_a_read_does_not() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("a");
         let mut watch = FileWatch::default();
-        let ends = async |watch: &mut FileWatch, seconds| {
-            timeout(Duration::from_secs(seconds), watch.changed(Duration::from_secs(600))).await.is_ok()
-        };
         watch.add(&file);
         assert!(ends(&mut watch, 60).await);
         for _ in 0..2 {
             watch.add(folder.path());
-            std::fs::write(&file, "text").unwrap();
+            fs::write(&file, "text").unwrap();
             assert!(ends(&mut watch, 60).await);
         }
-        std::fs::read(&file).unwrap();
+        fs::read(&file).unwrap();
         assert!(!ends(&mut watch, 2).await);
     }
 }

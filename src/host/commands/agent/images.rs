@@ -12,21 +12,22 @@ use host_config::components::Host;
 use machine::{image_folder, runtime::NodeRuntime};
 use tokio::task::spawn_blocking;
 
-/// How often the folder is listed.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(3);
+/// The pause while an archive is not imported.
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The inode and creation time of the runtime's socket when the built-in images were last checked.
 static CHECKED_SOCKET: Mutex<Option<(u64, i64, i64)>> = Mutex::new(None);
 
 /// Imports the image archives that are due for import, or every archive if `all` is set. It can be cancelled
-/// between two archives.
-pub(super) async fn import(host: &Host, all: bool) -> Result<()> {
+/// between two archives. Returns whether all are imported.
+pub(super) async fn import(host: &Host, all: bool) -> Result<bool> {
     let repaired = blocking(host, repair_built_in).await;
     if all {
         blocking(host, image_folder::start).await?;
     }
     while blocking(host, image_folder::step).await? {}
-    repaired
+    repaired?;
+    blocking(host, |_| image_folder::is_imported()).await
 }
 
 /// Checks the pause and DNS images at the start, and after each restart of the runtime, which creates its socket anew.

@@ -37,8 +37,8 @@ use serde_json::{Value, json, value::to_raw_value};
 use tokio::time::timeout;
 
 const EXTENSIONS: [&str; 3] = [".yaml", ".yml", ".json"];
-/// How often the folder is listed.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// The shortest pause between retries.
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// How often objects are checked for drift, and the longest pause between retries.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 /// The request timeout, longer than an admission webhook may take.
@@ -55,13 +55,19 @@ pub(super) struct Addons {
     applied: BTreeMap<String, (String, Option<String>)>,
     /// When the last pass ended; `None` if one is due.
     last_pass: Option<Instant>,
-    /// The delay until the next pass. It backs off from [`POLL_INTERVAL`] while objects fail.
+    /// The delay until the next pass. It backs off from [`RETRY_INTERVAL`] while objects fail.
     pause: Duration,
 }
 
 impl Addons {
     pub(super) fn has_traefik(&self) -> bool {
         self.files.contains_key(ingress::FILE)
+    }
+
+    /// The time until a pass is due, unless a file changes; `None` if there are no files.
+    pub(super) fn next_pass(&self) -> Option<Duration> {
+        let Some(last) = self.last_pass else { return Some(Duration::ZERO) };
+        (!self.files.is_empty()).then(|| self.pause.saturating_sub(last.elapsed()))
     }
 
     /// Reads changed files, and makes a pass if one is due.
@@ -78,14 +84,14 @@ impl Addons {
         if !stamps(&files).eq(stamps(&self.files)) {
             (self.files, self.last_pass, self.pause) = (files, None, Duration::ZERO);
         }
-        if self.last_pass.is_some_and(|time| self.files.is_empty() || time.elapsed() < self.pause) {
+        if self.next_pass() != Some(Duration::ZERO) {
             return Ok(());
         }
         let is_complete = Box::pin(self.reconcile()).await?;
         self.pause = if is_complete {
             RESYNC_INTERVAL
         } else {
-            (self.pause * 2).clamp(POLL_INTERVAL, RESYNC_INTERVAL)
+            (self.pause * 2).clamp(RETRY_INTERVAL, RESYNC_INTERVAL)
         };
         self.last_pass = Some(Instant::now());
         Ok(())

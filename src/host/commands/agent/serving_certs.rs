@@ -14,7 +14,7 @@ use kube::{
     Api, ResourceExt,
     api::{ListParams, Patch, PatchParams},
 };
-use machine::{keys, records::setup};
+use machine::records::setup;
 use serde_json::json;
 use x509_parser::{
     certification_request::X509CertificationRequest,
@@ -39,13 +39,10 @@ struct Approver {
     own_credential: Option<String>,
 }
 
-/// Approves the pending requests that are safe. Does nothing if kubelets have their own CA.
+/// Approves the pending requests that are safe.
 pub(super) async fn approve() -> Result<()> {
     let setup = setup::read()?;
     let paths = setup.host.paths.clone();
-    if !keys::cluster_ca_signs_kubelets(&paths.pki()) {
-        return Ok(());
-    }
     let file = paths.pki().join("apiserver.crt");
     let api_names = pki::alternative_names(&fs::read_to_string(&file).map_err(Error::file("read", &file))?);
     let own = fs::read_to_string(paths.kubelet_pki().join("kubelet-client-current.pem")).unwrap_or_default();
