@@ -89,8 +89,9 @@ pub(crate) async fn admit(ctx: &Context, body: Body) -> api::Result<(Bytes, Held
     let budget = ctx.server.extension::<Budget>();
     let mut held = Held::default();
     let bytes = body::read(body, |size| budget.receive(&mut held, &ctx.user, size)).await?;
-    let stored = changed(ctx).map(|entry| entry.to_bytes());
-    if let Some(cost) = budget::cost(&bytes, &stored.unwrap_or_default()) {
+    // A statement of its own, so that the copy of the stored object is freed before the wait.
+    let cost = budget::cost(&bytes, &changed(ctx).map(|entry| entry.to_bytes()).unwrap_or_default());
+    if let Some(cost) = cost {
         let patience = ctx.server.config().flags.queue_timeout();
         Box::pin(exclude_from_sli(budget.enter(&mut held, &ctx.user, cost, patience))).await?;
     }
