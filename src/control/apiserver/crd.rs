@@ -117,7 +117,7 @@ impl Controller {
     fn read(&mut self) -> u64 {
         let version = self.shard.version();
         for name in self.changed_names() {
-            let Some(entry) = self.shard.get(&name) else {
+            let Some(entry) = self.shard.get(&name).filter(|entry| !entry.is_damaged()) else {
                 self.known.set(&name, None);
                 continue;
             };

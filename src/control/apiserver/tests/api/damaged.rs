@@ -1,6 +1,6 @@
 //! A key whose value is not an object harms only itself.
 
-use crate::common::{Api, send};
+use crate::common::{Api, custom, send};
 use apiserver::store::{self, Kv, Op, Txn, memory::Memory};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -54,4 +54,17 @@ async fn a_damaged_key_is_left_out_with_a_warning_and_can_be_deleted() {
         assert_eq!(store::get(&*kv, &key(name)).await.unwrap().0, None);
     }
     assert_eq!(list(&api, "").await.1, "");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_damaged_definition_keeps_no_other_from_being_established() {
+    let kv = Arc::new(Memory::new());
+    let api = Api::start(kv.clone(), &[]).await;
+    let define = async |group| custom::define(&api, &custom::definition(group, json!({}))).await;
+    define("first.example.com").await;
+    let key = "/registry/apiextensions.k8s.io/customresourcedefinitions/things.first.example.com".into();
+    let then = vec![Op::Put { key, value: "[]".into(), lease: 0 }];
+    kv.txn(Txn { then, ..Txn::default() }).await.unwrap();
+    let path = define("second.example.com").await;
+    assert_eq!(api.call("GET", &path, "", "").await.0, 200);
 }
