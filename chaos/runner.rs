@@ -65,6 +65,8 @@ pub struct Run {
     pub name: String,
     /// Whether the loss of one host lasts until the others have taken over: see `chaos/run --await-failover`.
     pub await_failover: bool,
+    /// The factor for the pauses of clients and probes.
+    pub pace: u32,
     /// How long the cluster may take for each step of its recovery.
     pub recovery_timeout: Duration,
 }
@@ -143,7 +145,7 @@ impl Run {
             await_fencing: self.await_failover
                 && self.flags.iter().any(|(_, flag)| flag.starts_with("--self-fence-after")),
             patience: self.recovery_timeout,
-            pace: 1,
+            pace: self.pace,
             conditions: Conditions { round_trip: self.distance, ..Conditions::default() },
             is_quiet: false,
         };

@@ -52,7 +52,7 @@ pub(crate) struct Settings {
     pub(crate) await_fencing: bool,
     /// The limit for each wait.
     pub(crate) patience: Duration,
-    /// The factor by which the clients and probes pause longer than on a sandbox.
+    /// The factor by which the clients and probes pause longer than by default.
     pub(crate) pace: u32,
     /// The lasting conditions of the masters, and the size of the clients' objects.
     pub(crate) conditions: Conditions,

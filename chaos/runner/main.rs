@@ -85,6 +85,10 @@ struct Options {
     /// otherwise. It has no effect on overlapping faults, or if too few hosts remain.
     #[arg(long)]
     await_failover: bool,
+    /// Make the clients and probes pause this many times as long. Use it if they leave the machine no idle time,
+    /// because the gaps then measure its queues.
+    #[arg(long, default_value_t = 1, value_parser = value_parser!(u32).range(1..=20))]
+    pace: u32,
     /// How long to wait for each stage of the cluster's recovery from faults before giving up.
     #[arg(long = "patience", value_name = "SECONDS", default_value_t = 120)]
     recovery_timeout: u32,
@@ -162,6 +166,7 @@ impl Options {
             flags: self.flags,
             name: self.name,
             await_failover: self.await_failover,
+            pace: self.pace,
             recovery_timeout: Duration::from_secs(self.recovery_timeout.into()),
             command,
             root,
@@ -179,6 +184,7 @@ impl Options {
         ];
         let more: String = flags
             .chain((self.distance > 0).then(|| format!(" --distance {}", self.distance)))
+            .chain((self.pace > 1).then(|| format!(" --pace {}", self.pace)))
             .chain([self.network.flags()])
             .chain(switches.into_iter().flatten().map(String::from))
             .collect();

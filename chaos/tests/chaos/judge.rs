@@ -216,8 +216,9 @@ fn mistakes_in_the_command_are_named() {
 fn a_correct_cluster_passes() {
     let faults = "kill-leader stop-leader pause-leader poweroff-leader poweroff-master poweroff-all partition \
                   rolling-restart isolate-node";
-    let first =
-        assert_passes("correct", faults, SEED, "--await-failover --flag kubelet=--self-fence-after=20s");
+    // At the default pace, a debug build saturates two cores, and the gaps would depend on their speed.
+    let options = "--await-failover --pace 5 --flag kubelet=--self-fence-after=20s";
+    let first = assert_passes("correct", faults, SEED, options);
     assert_eq!(first["setup"]["one_process"], true);
     assert_eq!(first["faults"][8]["kind"], "poweroff-all", "its outage must not reach into a measured gap");
     assert_eq!(
