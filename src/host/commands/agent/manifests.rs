@@ -425,9 +425,9 @@ mod tests {
         let name = |files: &Files| files["a.yaml"].1.objects[0].name.clone();
         let written = write("old");
         assert!(read(folder.path(), &Files::new(), written).unwrap().is_empty());
-        let old = read(folder.path(), &Files::new(), written + RETRY_INTERVAL).unwrap();
+        let old = read(folder.path(), &Files::new(), written + watched_dir::DEBOUNCE).unwrap();
         let written = write("newer");
         assert_eq!(name(&read(folder.path(), &old, written).unwrap()), "old");
-        assert_eq!(name(&read(folder.path(), &old, written + RETRY_INTERVAL).unwrap()), "newer");
+        assert_eq!(name(&read(folder.path(), &old, written + watched_dir::DEBOUNCE).unwrap()), "newer");
     }
 }
