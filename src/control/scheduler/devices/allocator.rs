@@ -301,12 +301,25 @@ impl Search<'_, '_> {
             && !taints.any(|taint| device_taints::blocks(taint, &alternative.tolerations))
     }
 
-    /// The devices that match an alternative. Those that are not free count only for one that needs all devices.
+    /// The number of candidates among which an alternative finds its devices, whatever the other requests take.
+    fn enough(&self, alternative: &Alternative<'_>) -> usize {
+        if alternative.count.is_none() || !self.constraints.is_empty() || !self.counters.left.is_empty() {
+            return usize::MAX;
+        }
+        let count = |one: &Alternative<'_>| one.count.unwrap_or(MAX_DEVICES).min(MAX_DEVICES);
+        self.allocator.requests.iter().filter_map(|request| request.iter().map(count).max()).sum()
+    }
+
+    /// Enough devices that match an alternative. Those that are not free count only for one that needs all devices.
     fn select(&self, alternative: &Alternative<'_>) -> Result<Vec<usize>, Refusal> {
+        let enough = self.enough(alternative);
         let mut matching = Vec::new();
         for device in (0..self.offers.len())
             .filter(|device| alternative.count.is_none() || self.is_free(alternative, *device))
         {
+            if matching.len() == enough {
+                break;
+            }
             let mut results = alternative.selectors.iter().map(|selector| self.matches(selector, device));
             match results.find(|result| *result != Ok(true)) {
                 None => matching.push(device),

@@ -126,6 +126,18 @@ fn requests_are_met_or_the_pod_is_told_why_not() {
 }
 
 #[test]
+fn selectors_run_only_until_enough_devices_match() {
+    let fails_for_b = selecting("device.attributes['gpu.io'].bus == 1 || device.attributes['gpu.io'].fast");
+    assert_eq!(World::new().schedule("p", &exactly(&fails_for_b)), "r=a");
+
+    let mut narrow = selecting("device.attributes['gpu.io'].bus == 1");
+    narrow["deviceClassName"] = "gpu".into();
+    let both = json!({"requests": [{"name": "any", "exactly": {"deviceClassName": "gpu"}},
+        {"name": "narrow", "exactly": narrow}]});
+    assert_eq!(World::new().schedule("p", &both), "any=b narrow=a");
+}
+
+#[test]
 fn admin_access_neither_needs_nor_takes_a_free_device() {
     let (mut world, admin) = (World::new(), exactly(&json!({"adminAccess": true})));
     assert_eq!(world.schedule("first", &admin), "r=a");
