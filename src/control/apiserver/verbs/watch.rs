@@ -32,6 +32,8 @@ use visibility::Visibility;
 
 /// Maximum number of changes read at once.
 const BATCH_SIZE: usize = 256;
+/// The same in bytes. A client that does not read keeps them in memory after the cache has dropped them.
+const BATCH_BYTES: usize = 256 << 10;
 /// Size in bytes at which a chunk of events is sent.
 const CHUNK_BYTES: usize = 64 << 10;
 /// Maximum timeout of a watch in seconds: a year.
@@ -234,7 +236,7 @@ impl Watcher {
             }
             // Read `applied` first: the changes read next then include everything up to that revision.
             let applied = self.cache.applied();
-            match self.cursor.read(BATCH_SIZE) {
+            match self.cursor.read_within(BATCH_SIZE, BATCH_BYTES) {
                 Err(TooOld(_)) => return None,
                 Ok(events) if !events.is_empty() => self.queue(events).await?,
                 Ok(_) => {

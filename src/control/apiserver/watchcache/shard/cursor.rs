@@ -3,7 +3,7 @@
 //! A watcher that selects one value of a field or label, as each kubelet does for its pods, is woken only by changes
 //! with that value. A change therefore costs the same with ten nodes as with five thousand.
 
-use super::{Shard, TooOld};
+use super::{Shard, TooOld, weight};
 use crate::watchcache::entry::Event;
 use platform::hash::HashMap;
 use std::sync::{
@@ -124,6 +124,11 @@ impl Cursor {
 
     /// Returns up to `most` unread changes; empty if there are none yet.
     pub(crate) fn read(&mut self, most: usize) -> Result<Vec<Arc<Event>>, TooOld> {
+        self.read_within(most, usize::MAX)
+    }
+
+    /// Like [`Cursor::read`], but ends after the change with which the objects reach `max_bytes`.
+    pub(crate) fn read_within(&mut self, most: usize, max_bytes: usize) -> Result<Vec<Arc<Event>>, TooOld> {
         let state = self.shard.read();
         match &mut self.wake {
             Wake::Always(signal) => signal.mark_unchanged(),
@@ -133,8 +138,15 @@ impl Cursor {
         }
         let skip = self.next.checked_sub(state.first).filter(|_| !state.closed);
         let Some(skip) = skip else { return Err(TooOld(state.start)) };
-        let unread = state.window.iter().skip(skip as usize);
-        let mut events: Vec<_> = unread.take(most).map(|(_, event)| event.clone()).collect();
+        let mut events = Vec::new();
+        let mut bytes = 0;
+        for (_, event) in state.window.iter().skip(skip as usize).take(most) {
+            events.push(event.clone());
+            bytes += weight(event);
+            if bytes >= max_bytes {
+                break;
+            }
+        }
         self.next += events.len() as u64;
         if let Wake::Triggered(trigger) = &self.wake
             && self.next == state.end()
@@ -167,6 +179,21 @@ mod tests {
     fn a_narrowed_cursor_is_woken_only_for_its_value_and_never_falls_behind_for_others() {
         check_narrowed(|cursor| cursor.narrow("spec.nodeName", "w1"));
         check_narrowed(|cursor| cursor.narrow_to_labels("", &[("on".into(), "w1".into())]));
+    }
+
+    #[test]
+    fn a_batch_ends_with_the_change_that_reaches_its_bytes() {
+        let shard =
+            Arc::new(Shard::new(api::Catalog::builtin().stored("", "configmaps").unwrap().clone(), 1));
+        for revision in 2..7 {
+            let object = serde_json::json!({"metadata": {"name": "a"}, "data": {"a": "x".repeat(10_000)}});
+            let kv =
+                KeyValue { value: object.to_string().into(), mod_revision: revision, ..KeyValue::default() };
+            shard.apply(&[("a", &store::Event { value: Some(kv), key: String::new(), revision })]);
+        }
+        let mut cursor = shard.since(1).unwrap();
+        let batches = [1, 15_000, 100_000].map(|bytes| cursor.read_within(9, bytes).unwrap().len());
+        assert_eq!(batches, [1, 2, 2]);
     }
 
     fn check_narrowed(narrow: fn(&mut Cursor)) {
