@@ -39,7 +39,7 @@ pub(crate) use converted::{Call, Converted, shared};
 pub(crate) use derived::Derived;
 pub(crate) use document::versioned;
 pub(crate) use entry::{Entry, Event, EventType, line};
-pub(crate) use shard::{Cursor, Head, Lookup, Shard, TooOld};
+pub(crate) use shard::{Cursor, Head, INDEXED_FIELDS, Lookup, Shard, TooOld};
 
 use crate::store::{KeyValue, Kv, KvError};
 use api::catalog::{Catalog, Resource};
@@ -193,7 +193,7 @@ impl WatchCache {
         namespace: &str,
         node: Option<&str>,
     ) -> (Vec<Arc<Entry>>, u64) {
-        let head = self.head(r, namespace, node.map(Lookup::Node), usize::MAX);
+        let head = self.head(r, namespace, node.map(Lookup::Field), usize::MAX);
         (head.entries, head.revision)
     }
 

@@ -4,7 +4,7 @@ use super::context::Context;
 use crate::{
     blocking, conversion,
     named_secrets::{self, Keys},
-    watchcache::{Entry, Lookup},
+    watchcache::{Entry, INDEXED_FIELDS, Lookup},
 };
 use api::{
     catalog::Resource,
@@ -84,10 +84,10 @@ impl Selection {
     pub(super) fn lookup(&self, ctx: &Context) -> Option<Lookup<'_>> {
         let has_one_of_a_name = !ctx.stored.namespaced || !ctx.namespace.is_empty();
         let name = self.fields.required("metadata.name").filter(|_| has_one_of_a_name);
-        let node =
-            self.fields.required("spec.nodeName").filter(|node| !node.is_empty() && !ctx.stored.custom);
+        let value = INDEXED_FIELDS.iter().find_map(|field| self.fields.required(field));
+        let value = value.filter(|value| !value.is_empty() && !ctx.stored.custom);
         let labels = (!self.required_labels.is_empty()).then_some(Lookup::Labels(&self.required_labels));
-        name.map(Lookup::Name).or(node.map(Lookup::Node)).or(labels)
+        name.map(Lookup::Name).or(value.map(Lookup::Field)).or(labels)
     }
 
     /// Filters cached objects. With a conversion webhook, the selectors apply to the requested version.

@@ -21,7 +21,7 @@ use std::{
 pub(crate) use cursor::Cursor;
 use cursor::Triggers;
 use indexes::Indexes;
-pub(crate) use indexes::Lookup;
+pub(crate) use indexes::{INDEXED_FIELDS, Lookup};
 pub(super) use listed::Listed;
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::watch;
@@ -142,7 +142,7 @@ impl Shard {
     /// The readable objects below a prefix, optionally only those on a node, and the revision of the last change.
     pub(crate) fn list(&self, prefix: &str, node: Option<&str>) -> (Vec<Arc<Entry>>, u64) {
         let state = self.read();
-        (state.below(prefix, node.map(Lookup::Node), usize::MAX), state.version)
+        (state.below(prefix, node.map(Lookup::Field), usize::MAX), state.version)
     }
 
     /// Number of objects.
@@ -265,8 +265,8 @@ impl State {
         let get = |key: &str| self.entries.get(key);
         let found: Box<dyn Iterator<Item = &Arc<Entry>> + '_> = match lookup {
             Some(Lookup::Name(name)) => Box::new(self.entries.get(&*[prefix, name].concat()).into_iter()),
-            Some(Lookup::Node(node)) => {
-                Box::new(self.indexes.on_node(node).filter(|key| key.starts_with(prefix)).filter_map(get))
+            Some(Lookup::Field(value)) => {
+                Box::new(self.indexes.with_field(value).filter(|key| key.starts_with(prefix)).filter_map(get))
             }
             Some(Lookup::Labels(labels)) => {
                 let rarest = self.indexes.rarest(prefix, labels).into_iter();

@@ -1,4 +1,4 @@
-//! Indexes of objects by `spec.nodeName` and by label, so that a selection costs what it selects.
+//! Indexes of objects by a field and by label, so that a selection costs what it selects.
 
 use crate::watchcache::Entry;
 use platform::hash::{HashMap, RandomState};
@@ -7,19 +7,23 @@ use std::{collections::BTreeSet, hash::BuildHasher, sync::Arc};
 /// The number of objects that are counted to compare labels.
 const MAX_COUNTED: usize = 2000;
 
+/// The fields that have an index. No built-in kind has two of them.
+pub(crate) const INDEXED_FIELDS: [&str; 2] = ["spec.nodeName", "involvedObject.name"];
+
 /// A property of all selected objects that an index finds. The selectors still have to be applied.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Lookup<'a> {
     /// The name, within one namespace.
     Name(&'a str),
-    Node(&'a str),
+    /// The value of the kind's field among [`INDEXED_FIELDS`].
+    Field(&'a str),
     /// One or more keys and values.
     Labels(&'a [(String, String)]),
 }
 
 #[derive(Default)]
 pub(super) struct Indexes {
-    by_node: HashMap<Box<str>, BTreeSet<Arc<str>>>,
+    by_field: HashMap<Box<str>, BTreeSet<Arc<str>>>,
     /// The hash of each label's key and value, with the key of its object.
     by_label: BTreeSet<(u64, Arc<str>)>,
     hasher: RandomState,
@@ -28,7 +32,7 @@ pub(super) struct Indexes {
 impl Indexes {
     /// Records that an object has changed from `old` to `new`.
     pub(super) fn change(&mut self, old: Option<&Entry>, new: Option<&Entry>) {
-        self.change_node(old.and_then(node_and_key), new.and_then(node_and_key));
+        self.change_field(old.and_then(value_and_key), new.and_then(value_and_key));
         if old.zip(new).is_some_and(|(old, new)| old.label_pairs().eq(new.label_pairs())) {
             return;
         }
@@ -43,23 +47,23 @@ impl Indexes {
         }
     }
 
-    fn change_node(&mut self, from: Option<(&str, &Arc<str>)>, to: Option<(&str, &Arc<str>)>) {
+    fn change_field(&mut self, from: Option<(&str, &Arc<str>)>, to: Option<(&str, &Arc<str>)>) {
         if from == to {
             return;
         }
-        if let Some((node, key)) = from
-            && self.by_node.get_mut(node).is_some_and(|keys| keys.remove(key) && keys.is_empty())
+        if let Some((value, key)) = from
+            && self.by_field.get_mut(value).is_some_and(|keys| keys.remove(key) && keys.is_empty())
         {
-            self.by_node.remove(node);
+            self.by_field.remove(value);
         }
-        if let Some((node, key)) = to {
-            self.by_node.entry(node.into()).or_default().insert(key.clone());
+        if let Some((value, key)) = to {
+            self.by_field.entry(value.into()).or_default().insert(key.clone());
         }
     }
 
-    /// The keys of a node's objects, in order.
-    pub(super) fn on_node<'a>(&'a self, node: &str) -> impl Iterator<Item = &'a str> + use<'a> {
-        self.by_node.get(node).into_iter().flatten().map(|key| &**key)
+    /// The keys of the objects with this value in their indexed field, in order.
+    pub(super) fn with_field<'a>(&'a self, value: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+        self.by_field.get(value).into_iter().flatten().map(|key| &**key)
     }
 
     /// The keys below a prefix of the objects that may have a label, in order.
@@ -88,9 +92,10 @@ impl Indexes {
     }
 }
 
-/// The node and the key of an object that is on a node.
-fn node_and_key(entry: &Entry) -> Option<(&str, &Arc<str>)> {
-    Some((entry.field("spec.nodeName"), &entry.key)).filter(|(node, _)| !node.is_empty())
+/// The value of an object's indexed field, if it has one, and its key.
+fn value_and_key(entry: &Entry) -> Option<(&str, &Arc<str>)> {
+    let value = INDEXED_FIELDS.iter().map(|field| entry.field(field)).find(|value| !value.is_empty())?;
+    Some((value, &entry.key))
 }
 
 #[cfg(test)]
@@ -126,7 +131,20 @@ mod tests {
                 assert!(shard.list(prefix, Some(node)).0.iter().map(|pod| pod.revision).eq(scanned));
             }
         }
-        assert_eq!(shard.read().indexes.by_node.len(), 1, "a node without pods is forgotten");
+        assert_eq!(shard.read().indexes.by_field.len(), 1, "a node without pods is forgotten");
+    }
+
+    #[test]
+    fn events_are_found_by_their_object() {
+        let shard = Shard::new(api::Catalog::builtin().stored("", "events").unwrap().clone(), 1);
+        for (key, object, revision) in [("a/1", "web", 2), ("a/2", "db", 3), ("b/3", "web", 4)] {
+            let event = serde_json::json!({"metadata": {"name": key}, "involvedObject": {"name": object}});
+            let kv =
+                KeyValue { value: event.to_string().into(), mod_revision: revision, ..KeyValue::default() };
+            shard.apply(&[(key, &Event { value: Some(kv), key: String::new(), revision })]);
+        }
+        let found = shard.head("a/", Some(Lookup::Field("web")), 9).entries;
+        assert_eq!(Vec::from_iter(found.iter().map(|event| &*event.key)), ["a/1"]);
     }
 
     #[test]
