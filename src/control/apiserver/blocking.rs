@@ -3,6 +3,9 @@
 
 use std::{future::poll_fn, panic::resume_unwind, pin::Pin, thread};
 
+/// The most bytes to parse, encrypt or decrypt while other tasks wait.
+pub(crate) const MAX_INLINE_BYTES: usize = 256 << 10;
+
 /// Runs `work`. If `long` is set, other tasks move to another thread until it returns.
 pub(crate) fn run<T>(long: bool, work: impl FnOnce() -> T) -> T {
     if long { platform::threads::block_in_place(work) } else { work() }

@@ -1,7 +1,8 @@
-//! Bounds the memory of the writes in flight: their bodies, and the objects that are parsed from them.
+//! Bounds the memory of the requests in flight: the bodies of writes, the objects that are parsed from them, and the
+//! objects of lists that the cache does not share.
 //!
 //! Invariants:
-//! - No user can take a whole budget. Small writes, and those of leaders and nodes, need none.
+//! - No user can take a whole budget. Small requests, and those of leaders and nodes, need none.
 //! - A body counts only as it arrives, and a write waits only before it has parsed anything.
 
 use std::{
@@ -10,6 +11,7 @@ use std::{
 };
 
 use api::meta::status::Status;
+use bytes::Bytes;
 use parking_lot::Mutex;
 use platform::hash::HashMap;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -17,9 +19,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::{heartbeat, user::UserInfo};
 
 const MIB: usize = 1 << 20;
-/// The budgets for bodies, and for parsed objects.
+/// The budgets for bodies, for parsed objects, and for the copies of lists.
 const BODY_BYTES: usize = 128 * MIB;
 const PARSED_BYTES: usize = 256 * MIB;
+const COPIED_BYTES: usize = 64 * MIB;
 /// The largest body and the largest cost that are not counted. The seats of priority levels bound these writes.
 const SMALL_BODY_BYTES: usize = 64 << 10;
 const SMALL_COST_BYTES: usize = MIB / 2;
@@ -38,11 +41,16 @@ pub(crate) fn concurrency(sizes: impl Iterator<Item = usize>) -> usize {
 pub(crate) struct Budget {
     bodies: Pool,
     parsed: Pool,
+    copied: Pool,
 }
 
 impl Default for Budget {
     fn default() -> Self {
-        Self { bodies: Pool::new(BODY_BYTES), parsed: Pool::new(PARSED_BYTES) }
+        Self {
+            bodies: Pool::new(BODY_BYTES),
+            parsed: Pool::new(PARSED_BYTES),
+            copied: Pool::new(COPIED_BYTES),
+        }
     }
 }
 
@@ -50,7 +58,7 @@ impl Default for Budget {
 struct Pool {
     all: Arc<Semaphore>,
     share_bytes: usize,
-    /// By user name, while a write holds or awaits a part of it.
+    /// By user name, while a request holds or awaits a part of it.
     shares: Mutex<HashMap<String, Weak<Semaphore>>>,
 }
 
@@ -80,7 +88,53 @@ pub(crate) struct Held {
     parsed: Vec<OwnedSemaphorePermit>,
 }
 
+/// Counts the values that one list has read from the store, each for as long as it is in memory.
+pub(crate) struct Copies {
+    /// The list's own limit is a whole share. One that has reached it runs as its user's only one.
+    own: Arc<Semaphore>,
+    share_bytes: usize,
+    limits: Vec<Arc<Semaphore>>,
+}
+
+/// A value with its part of the budget.
+struct Counted {
+    value: Bytes,
+    _permits: Vec<OwnedSemaphorePermit>,
+}
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.value
+    }
+}
+
+impl Copies {
+    /// The bytes that are in memory, up to a share.
+    pub(crate) fn bytes(&self) -> usize {
+        self.share_bytes - self.own.available_permits()
+    }
+
+    /// Returns the same value, which counts until its last clone is dropped.
+    ///
+    /// # Errors
+    /// 429 if it does not fit. It cannot wait, because all half-read lists might then wait for each other.
+    pub(crate) fn count(&self, value: Bytes) -> api::Result<Bytes> {
+        let bytes = value.len().min(self.own.available_permits());
+        let shared = if self.bytes() + bytes > SMALL_BODY_BYTES { &self.limits[..] } else { &[] };
+        let take = |limit: &Arc<Semaphore>| limit.clone().try_acquire_many_owned(bytes as u32);
+        let permits = shared.iter().chain([&self.own]).map(take).collect::<Result<_, _>>();
+        Ok(Bytes::from_owner(Counted { value, _permits: permits.map_err(|_| refusal())? }))
+    }
+}
+
 impl Budget {
+    /// Begins to count the copies of a list.
+    pub(crate) fn copies(&self, user: &UserInfo) -> Copies {
+        let share_bytes = self.copied.share_bytes;
+        let limits = if is_exempt(user) { Vec::new() } else { self.copied.limits(&user.name).into() };
+        Copies { own: Arc::new(Semaphore::new(share_bytes)), share_bytes, limits }
+    }
+
     /// Counts a body that has grown to `size`.
     ///
     /// # Errors
@@ -138,13 +192,13 @@ fn weight(text: &[u8]) -> usize {
     }
 }
 
-/// Whether a user's writes need no budget.
+/// Whether a user's requests need no budget.
 pub(crate) fn is_exempt(user: &UserInfo) -> bool {
     user.node().is_some() || heartbeat::LEADERS.contains(&user.name.as_str())
 }
 
 fn refusal() -> Status {
-    Status::too_many_requests("too many large writes are in progress, please try again later", 1)
+    Status::too_many_requests("too many large requests are in progress, please try again later", 1)
 }
 
 #[cfg(test)]
@@ -178,6 +232,23 @@ mod tests {
         for exempt in [node, user("system:kube-scheduler"), user("system:kube-controller-manager")] {
             assert!(is_exempt(&exempt), "{}", exempt.name);
         }
+    }
+
+    #[test]
+    fn the_copies_of_lists_count_until_they_are_dropped() {
+        let budget = Budget::default();
+        let value = Bytes::from(vec![0; MIB]);
+        let list = |name: &str, count: usize| {
+            let copies = budget.copies(&user(name));
+            (0..count).map(|_| copies.count(value.clone())).collect::<api::Result<Vec<_>>>().ok()
+        };
+        let unread = list("jane", 1000).expect("a list of any size runs alone");
+        assert!(list("jane", 1).is_none());
+        assert!(budget.copies(&user("jane")).count(value.slice(..1000)).is_ok());
+        assert!(list("joe", 16).is_some() && list("joe", 17).is_none());
+        assert!(list("system:kube-scheduler", 17).is_some());
+        drop(unread);
+        assert_eq!(budget.copied.all.available_permits(), COPIED_BYTES);
     }
 
     #[tokio::test(start_paused = true)]

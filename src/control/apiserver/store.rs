@@ -269,6 +269,12 @@ pub type KvResult<T> = Result<T, KvError>;
 pub trait Kv: Send + Sync + 'static {
     /// Reads a key or a range of keys.
     async fn range(&self, range: Range) -> KvResult<Page>;
+    /// Like [`Kv::range`], but each value needs [`Kv::decrypt`] before it is used.
+    async fn range_as_stored(&self, range: Range) -> KvResult<Page> {
+        self.range(range).await
+    }
+    /// Decrypts a value of [`Kv::range_as_stored`].
+    async fn decrypt(&self, _kv: &mut KeyValue) {}
     /// Returns a revision that includes every write acknowledged before the call. An implementation that
     /// needs a read for this reads `key`.
     async fn revision(&self, key: &str) -> KvResult<u64> {

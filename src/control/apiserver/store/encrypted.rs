@@ -2,18 +2,24 @@
 //! in canonical form, and the store sees only the providers' output.
 
 use super::{Done, KeyValue, Kv, KvError, KvResult, Op, OpResult, Page, Range, Txn, WatchStream, Watched};
-use crate::flags::reload::Configured;
+use crate::{blocking, flags::reload::Configured};
 use encryption::Encryption;
 use futures::StreamExt;
-use std::{path::Path, sync::Arc};
+use std::{path::Path, pin::pin, sync::Arc};
 
 /// Wraps a store so that its values are encrypted, if that is configured, and are read in canonical form.
 pub(crate) fn wrap(encryption: Option<Arc<Encryption>>, kv: Arc<dyn Kv>) -> Arc<dyn Kv> {
     Arc::new(Encrypted { kv, encryption })
 }
 
-async fn read(encryption: Option<&Encryption>, kv: &mut KeyValue) {
-    kv.form = encryption::read(encryption, &kv.key, &mut kv.value).await;
+async fn read(encryption: Option<&Encryption>, kvs: Vec<&mut KeyValue>) {
+    let bytes: usize = kvs.iter().map(|kv| kv.value.len()).sum();
+    let all = async {
+        for kv in kvs {
+            kv.form = encryption::read(encryption, &kv.key, &mut kv.value).await;
+        }
+    };
+    blocking::poll(encryption.is_some() && bytes > blocking::MAX_INLINE_BYTES, pin!(all)).await;
 }
 
 struct Encrypted {
@@ -26,10 +32,18 @@ impl Kv for Encrypted {
     async fn range(&self, range: Range) -> KvResult<Page> {
         let has_values = !range.keys_only && !range.count_only;
         let mut page = self.kv.range(range).await?;
-        for kv in page.kvs.iter_mut().filter(|_| has_values) {
-            read(self.encryption.as_deref(), kv).await;
+        if has_values {
+            read(self.encryption.as_deref(), page.kvs.iter_mut().collect()).await;
         }
         Ok(page)
+    }
+
+    async fn range_as_stored(&self, range: Range) -> KvResult<Page> {
+        self.kv.range(range).await
+    }
+
+    async fn decrypt(&self, kv: &mut KeyValue) {
+        read(self.encryption.as_deref(), vec![kv]).await;
     }
 
     async fn revision(&self, key: &str) -> KvResult<u64> {
@@ -39,13 +53,15 @@ impl Kv for Encrypted {
     async fn txn(&self, mut txn: Txn) -> KvResult<Done> {
         for op in txn.then.iter_mut().chain(&mut txn.otherwise) {
             if let (Op::Put { key, value, .. }, Some(encryption)) = (op, &self.encryption) {
-                *value = encryption.encrypt(key, std::mem::take(value)).await.map_err(KvError::Encryption)?;
+                let is_long = value.len() > blocking::MAX_INLINE_BYTES;
+                let encrypted = pin!(encryption.encrypt(key, std::mem::take(value)));
+                *value = blocking::poll(is_long, encrypted).await.map_err(KvError::Encryption)?;
             }
         }
         let mut done = self.kv.txn(txn).await?;
         for result in &mut done.results {
             if let OpResult::Get(Some(kv)) = result {
-                read(self.encryption.as_deref(), kv).await;
+                self.decrypt(kv).await;
             }
         }
         Ok(done)
@@ -57,9 +73,8 @@ impl Kv for Encrypted {
             let encryption = encryption.clone();
             async move {
                 if let Ok(Watched::Events(events)) = &mut message {
-                    for kv in events.iter_mut().filter_map(|event| event.value.as_mut()) {
-                        read(encryption.as_deref(), kv).await;
-                    }
+                    let kvs = events.iter_mut().filter_map(|event| event.value.as_mut()).collect();
+                    read(encryption.as_deref(), kvs).await;
                 }
                 message
             }

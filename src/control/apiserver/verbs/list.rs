@@ -9,7 +9,9 @@ use super::{
     select::Selection,
 };
 use crate::{
-    blocking, computed, conversion,
+    blocking,
+    budget::{Budget, Copies},
+    computed, conversion,
     protocol::respond::Shape,
     registry,
     store::{KeyValue, KvError, Range, keys},
@@ -20,13 +22,15 @@ use axum::response::Response;
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use std::sync::Arc;
+use std::{pin::pin, sync::Arc};
 
 /// The factor by which the search for a first page grows while the selectors match too few objects.
 const SEARCH_GROWTH: usize = 8;
 /// A page of metadata ends once its objects have this many bytes. Annotations can make it large, and its readers, such as
 /// the garbage collector, parse it whole.
 const METADATA_PAGE_BYTES: usize = 16 << 20;
+/// Any page ends once it has this many bytes of objects that the cache does not share, because they have changed.
+const COPIED_PAGE_BYTES: usize = 4 << 20;
 
 /// The result of a list, before it is encoded.
 pub(super) struct List {
@@ -221,25 +225,18 @@ async fn from_store(
     if limit > 0 {
         range.limit = range.limit.min(limit as u64);
     }
+    let copies = ctx.server.extension::<Budget>().copies(&ctx.user);
     let mut entries = Vec::new();
     let mut bytes = 0;
     loop {
-        let page = ctx.server.kv_of(&ctx.stored).range(range.clone()).await;
+        let page = ctx.server.kv_of(&ctx.stored).range_as_stored(range.clone()).await;
         let page = page.map_err(|e| read_error(ctx, e, &range, continued.then_some(&*start)))?;
         if range.revision == 0 {
             range.revision = page.revision;
         }
         let seen = page.kvs.len();
-        let made = page.kvs.iter().map(|kv| entry(ctx, &kv.key[first.len()..], kv));
-        let mut made: Vec<_> = blocking::run(seen > MAX_INLINE_OBJECTS, || made.collect());
-        for (entry, kv) in made.iter().zip(&page.kvs) {
-            if entry.is_damaged() && !entry.is_encrypted() {
-                warn_damaged(ctx, entry)
-            } else {
-                registry::check_decrypted(kv)?
-            }
-        }
-        made.retain(|entry| !entry.is_damaged());
+        let after = page.kvs.last().map(|last| format!("{}\0", last.key));
+        let made = readable(ctx, &first, page.kvs, &copies).await?;
         let mut left = made.len();
         for entry in conversion::entries(&ctx.server, &ctx.resource, made).await? {
             left -= 1;
@@ -252,7 +249,8 @@ async fn from_store(
                 break;
             }
         }
-        let full = is_full(ctx, limit, entries.len(), bytes);
+        let full =
+            is_full(ctx, limit, entries.len(), bytes) || (limit > 0 && copies.bytes() >= COPIED_PAGE_BYTES);
         if full && (page.more || left > 0) {
             let start = range.key[prefix.len()..].to_string();
             let remaining =
@@ -263,17 +261,46 @@ async fn from_store(
         if !page.more || full {
             return Ok(List { entries, revision: range.revision, next: None });
         }
-        range.key = page.kvs.last().map_or(range.key, |last| format!("{}\0", last.key));
+        range.key = after.unwrap_or(range.key);
         // A selector may skip many keys, and each request costs a count of those that remain.
         range.limit = Range::PAGE_KEYS.min(2 * range.limit);
     }
 }
 
-/// The entry for a value from the store: the cached one, unless the object has changed since.
-fn entry(ctx: &Context, suffix: &str, kv: &KeyValue) -> Arc<Entry> {
-    let cached = ctx.cache().shard(&ctx.stored).and_then(|shard| shard.get(suffix));
-    let cached = cached.filter(|entry| entry.revision == kv.mod_revision && !entry.is_damaged());
-    cached.unwrap_or_else(|| Arc::new(Entry::new(&ctx.stored, suffix, kv)))
+/// The entries for stored values below `root`, without the damaged ones. Only a value that the cache lacks is decrypted
+/// and parsed.
+async fn readable(
+    ctx: &Context,
+    root: &str,
+    kvs: Vec<KeyValue>,
+    copies: &Copies,
+) -> api::Result<Vec<Arc<Entry>>> {
+    let bytes: usize = kvs.iter().map(|kv| kv.value.len()).sum();
+    let is_long = kvs.len() > MAX_INLINE_OBJECTS || bytes > blocking::MAX_INLINE_BYTES;
+    let shard = ctx.cache().shard(&ctx.stored);
+    let all = async {
+        let mut entries = Vec::new();
+        for mut kv in kvs {
+            let cached = shard.as_ref().and_then(|shard| shard.get(&kv.key[root.len()..]));
+            if let Some(entry) =
+                cached.filter(|entry| entry.revision == kv.mod_revision && !entry.is_damaged())
+            {
+                entries.push(entry);
+                continue;
+            }
+            ctx.server.kv_of(&ctx.stored).decrypt(&mut kv).await;
+            kv.value = copies.count(kv.value)?;
+            let entry = Entry::new(&ctx.stored, &kv.key[root.len()..], &kv);
+            if entry.is_damaged() && !entry.is_encrypted() {
+                warn_damaged(ctx, &entry);
+                continue;
+            }
+            registry::check_decrypted(&kv)?;
+            entries.push(Arc::new(entry));
+        }
+        Ok(entries)
+    };
+    blocking::poll(is_long, pin!(all)).await
 }
 
 /// The error for a revision that the store could not read. For an expired continue token, it includes a new

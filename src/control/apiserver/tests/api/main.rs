@@ -25,6 +25,7 @@ mod in_process;
 mod memory;
 mod network;
 mod nodes;
+mod pages;
 mod policies;
 mod providers;
 mod proxies;
