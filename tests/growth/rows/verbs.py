@@ -6,7 +6,7 @@ from http.client import HTTPResponse
 from urllib.parse import quote
 
 from cluster import MERGE_PATCH, Json
-from objects import CONFIGMAPS, DEPLOYMENTS, IMAGE, LABELS, PODS, SECRETS, SELECTOR, configmaps, pod, releases
+from objects import CONFIGMAPS, DEPLOYMENTS, EVENTS, IMAGE, LABELS, PODS, SECRETS, SELECTOR, configmaps, pod, releases
 from trial import Row, Trial, expect, expect_names
 
 APPLY = "application/apply-patch+yaml"
@@ -91,6 +91,16 @@ def list_by_label(trial: Trial) -> None:
     with trial.measured():
         for name in names:
             expect_names(trial.call("GET", f"{CONFIGMAPS}?labelSelector=name={name}")["items"], [name])
+
+
+def list_events(trial: Trial) -> None:
+    """The Event of each of N pods is found as `kubectl describe` finds it."""
+    names = trial.names()
+    for name in names:
+        trial.create(EVENTS, name, involvedObject={"kind": "Pod", "namespace": "default", "name": name})
+    with trial.measured():
+        for name in names:
+            expect_names(trial.call("GET", f"{EVENTS}?fieldSelector=involvedObject.name={name}")["items"], [name])
 
 
 def table_pods(trial: Trial) -> None:
@@ -276,6 +286,7 @@ ROWS = [
     Row(list_metadata, 30, 50_000),
     Row(list_pages, 200),
     Row(list_by_label, 200),
+    Row(list_events, 200),
     Row(table_pods, 100),
     Row(table_secrets, 30, 50_000),
     Row(patch_json, 300, 40),
