@@ -3,8 +3,14 @@
 
 use std::{future::poll_fn, panic::resume_unwind, pin::Pin, thread};
 
-/// The most bytes to parse, encrypt or decrypt while other tasks wait.
+/// The most objects and bytes to parse, encode, encrypt or decrypt while other tasks wait.
+pub(crate) const MAX_INLINE_OBJECTS: usize = 100;
 pub(crate) const MAX_INLINE_BYTES: usize = 256 << 10;
+
+/// Whether such work on objects of these sizes is long.
+pub(crate) fn is_long(sizes: impl ExactSizeIterator<Item = usize>) -> bool {
+    sizes.len() > MAX_INLINE_OBJECTS || sizes.sum::<usize>() > MAX_INLINE_BYTES
+}
 
 /// Runs `work`. If `long` is set, other tasks move to another thread until it returns.
 pub(crate) fn run<T>(long: bool, work: impl FnOnce() -> T) -> T {
@@ -39,6 +45,12 @@ pub(crate) fn map<T: Sync, U: Send>(items: &[T], work: impl Fn(&T) -> U + Sync) 
 mod tests {
     use super::*;
     use std::{pin::pin, sync::mpsc, time::Duration};
+
+    #[test]
+    fn many_objects_are_long_work_and_so_are_large_ones() {
+        let cases = [(100, 1000), (101, 1), (2, 200_000)];
+        assert_eq!(cases.map(|(count, size)| is_long(std::iter::repeat_n(size, count))), [false, true, true]);
+    }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn other_tasks_run_during_every_step_of_long_work() {

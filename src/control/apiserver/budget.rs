@@ -1,5 +1,5 @@
 //! Bounds the memory of the requests in flight: the bodies of writes, the objects that are parsed from them, and the
-//! objects of lists that the cache does not share.
+//! copies of objects that reads hold.
 //!
 //! Invariants:
 //! - No user can take a whole budget. Small requests, and those of leaders and nodes, need none.
@@ -19,7 +19,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::{heartbeat, user::UserInfo};
 
 const MIB: usize = 1 << 20;
-/// The budgets for bodies, for parsed objects, and for the copies of lists.
+/// The budgets for bodies, for parsed objects, and for the copies of reads.
 const BODY_BYTES: usize = 128 * MIB;
 const PARSED_BYTES: usize = 256 * MIB;
 const COPIED_BYTES: usize = 64 * MIB;
@@ -77,6 +77,23 @@ impl Pool {
             share
         });
         [share, self.all.clone()]
+    }
+
+    /// Waits for these bytes, or for the user's whole share if that is less.
+    async fn take(
+        &self,
+        user: &str,
+        bytes: usize,
+        patience: Duration,
+    ) -> api::Result<Vec<OwnedSemaphorePermit>> {
+        let take = async {
+            let mut permits = Vec::new();
+            for limit in self.limits(user) {
+                permits.extend(limit.acquire_many_owned(bytes.min(self.share_bytes) as u32).await);
+            }
+            permits
+        };
+        tokio::time::timeout(patience, take).await.or(Err(refusal()))
     }
 }
 
@@ -165,13 +182,21 @@ impl Budget {
         cost: usize,
         patience: Duration,
     ) -> api::Result<()> {
-        let bytes = cost.min(self.parsed.share_bytes) as u32;
-        let take = async {
-            for limit in self.parsed.limits(&user.name) {
-                held.parsed.extend(limit.acquire_many_owned(bytes).await);
-            }
-        };
-        tokio::time::timeout(patience, take).await.or(Err(refusal()))
+        held.parsed.extend(self.parsed.take(&user.name, cost, patience).await?);
+        Ok(())
+    }
+
+    /// Waits until a read may hold a copy of this size, which it may until it drops the result.
+    ///
+    /// # Errors
+    /// 429 after `patience`.
+    pub(crate) async fn copy(
+        &self,
+        user: &UserInfo,
+        bytes: usize,
+        patience: Duration,
+    ) -> api::Result<Vec<OwnedSemaphorePermit>> {
+        if is_exempt(user) { Ok(Vec::new()) } else { self.copied.take(&user.name, bytes, patience).await }
     }
 }
 
@@ -249,6 +274,20 @@ mod tests {
         assert!(list("system:kube-scheduler", 17).is_some());
         drop(unread);
         assert_eq!(budget.copied.all.available_permits(), COPIED_BYTES);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_get_waits_for_the_unread_ones_of_its_user() {
+        let budget = Budget::default();
+        let get =
+            async |name: &str, bytes| budget.copy(&user(name), bytes, Duration::from_secs(15)).await.ok();
+        let unread = get("jane", 48 * MIB).await.unwrap();
+        assert!(get("jane", MIB).await.is_none() && get("joe", MIB).await.is_some());
+        let read = async {
+            tokio::time::sleep(Duration::from_secs(5)).await;
+            drop(unread);
+        };
+        assert!(tokio::join!(get("jane", MIB), read).0.is_some());
     }
 
     #[tokio::test(start_paused = true)]

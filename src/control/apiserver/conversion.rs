@@ -10,6 +10,7 @@ mod review;
 pub(crate) mod version;
 
 use crate::{
+    blocking,
     server::Server,
     tunnel,
     watchcache::{Call, Converted, Entry, shared},
@@ -27,6 +28,7 @@ use futures::future::join_all;
 use serde_json::Value;
 use std::{
     collections::{HashMap, HashSet},
+    pin::pin,
     sync::Arc,
     time::Duration,
 };
@@ -36,7 +38,7 @@ use parking_lot::Mutex;
 /// Timeout of a call.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum bytes of objects in one call. A longer list is split into several calls.
-const MAX_BATCH_BYTES: usize = 8 << 20;
+const MAX_BATCH_BYTES: usize = 1 << 20;
 /// The supported versions of `ConversionReview`.
 const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 
@@ -260,9 +262,13 @@ fn claim(
 
 async fn convert(server: Arc<Server>, r: Arc<Resource>, entries: Vec<Arc<Entry>>) -> api::Result<()> {
     for batch in Vec::from_iter(batches(&entries, MAX_BATCH_BYTES, |entry| entry.len())) {
-        let states = batch.iter().map(|entry| entry.parse()).collect();
-        let converted = objects(&server, &r, &r.version, states).await?;
-        batch.iter().zip(converted).for_each(|(entry, object)| entry.cache_conversion(&r, object));
+        let one_call = async {
+            let states = batch.iter().map(|entry| entry.parse()).collect();
+            let converted = objects(&server, &r, &r.version, states).await?;
+            batch.iter().zip(converted).for_each(|(entry, object)| entry.cache_conversion(&r, object));
+            Ok::<_, Status>(())
+        };
+        blocking::poll(blocking::is_long(batch.iter().map(|entry| entry.len())), pin!(one_call)).await?;
     }
     Ok(())
 }

@@ -13,7 +13,7 @@ mod settings;
 mod tests;
 
 use super::review::{Operation, Plugin, Review};
-use crate::registry::Reads;
+use crate::{blocking, registry::Reads};
 use api::meta::phrase::Phrase;
 use api::{Object, meta::status::Status};
 pub(super) use authors::RestrictAuthors;
@@ -172,9 +172,10 @@ async fn namespace(review: &Review<'_>, namespace: &Object) -> api::Result<()> {
         review.scope.server.cache().wait_until_fresh().await?;
         let pods = review.scope.server.resource("", "pods");
         let (pods, _) = review.scope.server.cache().list(&pods, namespace.name());
-        existing_pod_warnings(namespace.name(), pods.iter().map(|pod| pod.parse()), now)
-            .into_iter()
-            .for_each(|text| review.warn(text));
+        let warnings = blocking::run(blocking::is_long(pods.iter().map(|pod| pod.len())), || {
+            existing_pod_warnings(namespace.name(), pods.iter().map(|pod| pod.parse()), now)
+        });
+        warnings.into_iter().for_each(|text| review.warn(text));
     }
     Ok(())
 }

@@ -16,9 +16,9 @@ const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time that a client has for it after the request's timeout.
 pub(crate) const READ_GRACE: Duration = Duration::from_secs(10);
 
-struct State {
+struct State<T> {
     /// `None` once the client is given up.
-    chunks: Option<stream::BoxStream<'static, api::Result<Bytes>>>,
+    chunks: Option<stream::BoxStream<'static, T>>,
     /// The time of the last chunk, while the connection has not asked for the next.
     unread_since: Option<Instant>,
 }
@@ -28,10 +28,18 @@ pub(crate) fn bounded(
     chunks: impl Stream<Item = api::Result<Bytes>> + Send + 'static,
     timeout: Option<Instant>,
 ) -> Body {
+    Body::from_stream(guarded(chunks, timeout).map(|chunk| chunk?.map_err(io::Error::other)))
+}
+
+/// Like [`bounded`], for any stream. After it is dropped, only errors follow.
+pub(crate) fn guarded<T: 'static>(
+    chunks: impl Stream<Item = T> + Send + 'static,
+    timeout: Option<Instant>,
+) -> impl Stream<Item = io::Result<T>> + Send + 'static {
     let state = State { chunks: Some(chunks.boxed()), unread_since: Some(Instant::now()) };
     let state = Arc::new(Mutex::new(state));
     let task = AbortOnDropHandle::new(tokio::spawn(give_up(state.clone(), timeout)));
-    Body::from_stream(stream::poll_fn(move |context| {
+    stream::poll_fn(move |context| {
         let _owned = &task;
         let mut state = state.lock();
         let Some(chunks) = &mut state.chunks else {
@@ -42,12 +50,12 @@ pub(crate) fn bounded(
         };
         let next = chunks.poll_next_unpin(context);
         state.unread_since = next.is_ready().then(Instant::now);
-        next.map_err(io::Error::other)
-    }))
+        next.map(|chunk| chunk.map(Ok))
+    })
 }
 
 /// The lock is only tried, because a body that holds it is being read, and may do blocking work.
-async fn give_up(state: Arc<Mutex<State>>, timeout: Option<Instant>) {
+async fn give_up<T>(state: Arc<Mutex<State<T>>>, timeout: Option<Instant>) {
     let limit = |since: Instant| {
         let usual = since + READ_TIMEOUT;
         timeout.map_or(usual, |timeout| usual.min(timeout.max(since) + READ_GRACE))

@@ -13,13 +13,13 @@ pub(crate) fn wrap(encryption: Option<Arc<Encryption>>, kv: Arc<dyn Kv>) -> Arc<
 }
 
 async fn read(encryption: Option<&Encryption>, kvs: Vec<&mut KeyValue>) {
-    let bytes: usize = kvs.iter().map(|kv| kv.value.len()).sum();
+    let is_long = encryption.is_some() && blocking::is_long(kvs.iter().map(|kv| kv.value.len()));
     let all = async {
         for kv in kvs {
             kv.form = encryption::read(encryption, &kv.key, &mut kv.value).await;
         }
     };
-    blocking::poll(encryption.is_some() && bytes > blocking::MAX_INLINE_BYTES, pin!(all)).await;
+    blocking::poll(is_long, pin!(all)).await;
 }
 
 struct Encrypted {

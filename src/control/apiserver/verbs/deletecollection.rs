@@ -1,13 +1,13 @@
 //! The `deletecollection` verb: deletes each selected object separately. An object that was deleted or
 //! recreated in the meantime is skipped, unless the client set preconditions.
 
-use super::{context::Context, delete, list, select::Selection};
-use crate::{admission::scope::Scope, budget, server::Preconditions, watchcache::Entry};
+use super::{BLOCKING_THRESHOLD_BYTES, context::Context, delete, list, select::Selection};
+use crate::{admission::scope::Scope, blocking, budget, server::Preconditions, watchcache::Entry};
 use api::meta::status::Reason;
 use axum::response::Response;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use std::sync::Arc;
+use std::{pin::pin, sync::Arc};
 
 pub(super) async fn deletecollection(ctx: &Context, bytes: Bytes) -> api::Result<Response> {
     let options = delete::Options::read(ctx, &bytes)?;
@@ -28,7 +28,8 @@ async fn delete_one(scope: Scope<'_>, entry: Arc<Entry>, mut options: delete::Op
     let free = options.preconditions == Preconditions::default();
     options.preconditions.uid.get_or_insert_with(|| entry.uid.to_string());
     let scope = Scope { namespace, ..scope };
-    match delete::remove(&scope, name, &options).await {
+    let removal = pin!(delete::remove(&scope, name, &options));
+    match blocking::poll(entry.len() > BLOCKING_THRESHOLD_BYTES, removal).await {
         Err(status) if status.reason() == Reason::NotFound => Ok(()),
         Err(status) if free && status.reason() == Reason::Conflict => Ok(()),
         other => other.map(drop),

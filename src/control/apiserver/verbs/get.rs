@@ -1,10 +1,15 @@
 //! The `get` verb: reads one object from the cache, once the cache has caught up with every acknowledged
 //! write.
 
-use super::{context::Context, encode};
-use crate::{computed, conversion, named_secrets, registry, store::keys};
+use super::{context::Context, encode, list_body::CHUNK_BYTES};
+use crate::{
+    blocking, budget::Budget, computed, conversion, named_secrets, protocol::stalled, registry, store::keys,
+    watchcache::Entry,
+};
 use api::meta::status::Status;
 use axum::response::Response;
+use bytes::Bytes;
+use futures::stream;
 
 pub(super) async fn get(ctx: &Context) -> api::Result<Response> {
     let (cache, name) = (ctx.cache(), ctx.info.name.as_str());
@@ -45,5 +50,25 @@ pub(super) async fn get(ctx: &Context) -> api::Result<Response> {
             .await?
             .pop();
     }
-    encode::entry(ctx, &*entry.ok_or_else(missing)?)
+    let entry = entry.ok_or_else(missing)?;
+    if entry.len() > blocking::MAX_INLINE_BYTES {
+        Box::pin(large(ctx, &entry)).await
+    } else {
+        encode::entry(ctx, &entry)
+    }
+}
+
+/// Responds with a large object. Its copy counts against the budget until the client has read it, or is given up.
+async fn large(ctx: &Context, entry: &Entry) -> api::Result<Response> {
+    let patience = ctx.server.config().flags.queue_timeout();
+    let held = ctx.server.extension::<Budget>().copy(&ctx.user, entry.len(), patience).await?;
+    let (parts, body) = blocking::run(true, || encode::entry(ctx, entry))?.into_parts();
+    let whole =
+        axum::body::to_bytes(body, usize::MAX).await.map_err(|error| Status::internal(error.to_string()))?;
+    let chunks = (0..whole.len()).step_by(CHUNK_BYTES).map(move |start| {
+        let _owned = &held;
+        // A slice would keep the whole in the connection's buffer.
+        Ok(Bytes::copy_from_slice(&whole[start..whole.len().min(start + CHUNK_BYTES)]))
+    });
+    Ok(Response::from_parts(parts, stalled::bounded(stream::iter(chunks), None)))
 }

@@ -2,12 +2,7 @@
 //!
 //! A list's resourceVersion is the revision of its contents. Damaged objects are left out with a warning.
 
-use super::{
-    context::Context,
-    list_body::{self, MAX_INLINE_OBJECTS},
-    options::ListOptions,
-    select::Selection,
-};
+use super::{context::Context, list_body, options::ListOptions, select::Selection};
 use crate::{
     blocking,
     budget::{Budget, Copies},
@@ -275,8 +270,7 @@ async fn readable(
     kvs: Vec<KeyValue>,
     copies: &Copies,
 ) -> api::Result<Vec<Arc<Entry>>> {
-    let bytes: usize = kvs.iter().map(|kv| kv.value.len()).sum();
-    let is_long = kvs.len() > MAX_INLINE_OBJECTS || bytes > blocking::MAX_INLINE_BYTES;
+    let is_long = blocking::is_long(kvs.iter().map(|kv| kv.value.len()));
     let shard = ctx.cache().shard(&ctx.stored);
     let all = async {
         let mut entries = Vec::new();

@@ -19,13 +19,10 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// Approximate size in bytes of the chunks in which a list is sent.
-const CHUNK_BYTES: usize = 64 << 10;
-/// Maximum number of objects to parse or convert on the async runtime. Longer lists use a blocking thread.
-pub(super) const MAX_INLINE_OBJECTS: usize = 100;
+pub(super) const CHUNK_BYTES: usize = 64 << 10;
 
 /// Responds with cached objects.
 pub(super) fn entries(ctx: &Context, entries: Vec<Arc<Entry>>, metadata: Value) -> api::Result<Response> {
-    let is_long = entries.len() > MAX_INLINE_OBJECTS;
     match (ctx.accept.format, ctx.accept.shape) {
         _ if ctx.is_reduced() => Ok(json(ctx, entries, &metadata, Entry::write_reduced)),
         // Kubernetes omits `kind` and `apiVersion` from the items of built-in kinds.
@@ -37,17 +34,23 @@ pub(super) fn entries(ctx: &Context, entries: Vec<Arc<Entry>>, metadata: Value) 
             Ok(json(ctx, entries, &metadata, move |entry, out| entry.write_partial(version, out)))
         }
         _ if let Some(encoder) = encode::encoder(ctx) => {
-            blocking::run(is_long, || binary(ctx.detached(), encoder, entries, &metadata))
+            blocking::run(is_long(&entries), || binary(ctx.detached(), encoder, entries, &metadata))
         }
         _ => rendered(ctx, entries, metadata),
     }
 }
 
+fn is_long(entries: &[Arc<Entry>]) -> bool {
+    blocking::is_long(entries.iter().map(|entry| entry.len()))
+}
+
 /// Responds with objects that are in the requested version.
 pub(super) fn objects(ctx: &Context, objects: Vec<Object>, metadata: Value) -> api::Result<Response> {
     let (mut list, field) = empty(ctx, metadata)?;
-    list[field] = objects.into_iter().map(renderer(ctx)?).collect();
-    Ok(respond::value(ctx.accept, StatusCode::OK, &list))
+    blocking::run(objects.len() > blocking::MAX_INLINE_OBJECTS, || {
+        list[field] = objects.into_iter().map(renderer(ctx)?).collect();
+        Ok(respond::value(ctx.accept, StatusCode::OK, &list))
+    })
 }
 
 /// A list or table without objects, and the field for them.
@@ -87,7 +90,7 @@ fn rendered(ctx: &Context, entries: Vec<Arc<Entry>>, metadata: Value) -> api::Re
     // Protobuf needs its length first. This is only a list of metadata.
     if entries.is_empty() || ctx.accept.format == Format::Protobuf {
         let items = || entries.iter().map(|entry| item(entry)).collect::<api::Result<_>>();
-        list[field] = blocking::run(entries.len() > MAX_INLINE_OBJECTS, items)?;
+        list[field] = blocking::run(is_long(&entries), items)?;
         return Ok(respond::value(ctx.accept, StatusCode::OK, &list));
     }
     list.as_object_mut().and_then(|fields| fields.remove(field));
@@ -159,7 +162,7 @@ fn streamed(
     closing: &'static [u8],
     write: impl FnMut(&Entry, &mut BytesMut) -> api::Result<()> + Send + 'static,
 ) -> Response {
-    let is_long = entries.iter().map(|entry| entry.len()).sum::<usize>() > CHUNK_BYTES;
+    let has_chunks = entries.iter().map(|entry| entry.len()).sum::<usize>() > CHUNK_BYTES;
     let start = Some((opening, entries.into_iter().peekable(), write));
     let chunks = stream::try_unfold(start, move |state| async move {
         let Some((opening, mut entries, mut write)) = state else { return Ok::<_, Status>(None) };
@@ -184,6 +187,7 @@ fn streamed(
         Ok(Some((chunk.freeze(), (!is_last).then_some((Vec::new(), entries, write)))))
     });
     let mut response = respond::raw(StatusCode::OK, content_type, Bytes::new());
-    *response.body_mut() = if is_long { stalled::bounded(chunks, None) } else { Body::from_stream(chunks) };
+    *response.body_mut() =
+        if has_chunks { stalled::bounded(chunks, None) } else { Body::from_stream(chunks) };
     response
 }

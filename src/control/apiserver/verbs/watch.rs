@@ -22,7 +22,11 @@ use axum::{
     response::Response,
 };
 use bytes::{Bytes, BytesMut};
-use futures::{future::OptionFuture, stream};
+use futures::{
+    StreamExt,
+    future::{OptionFuture, ready},
+    stream,
+};
 use http::StatusCode;
 use std::{collections::VecDeque, pin::Pin, sync::Arc, time::Duration};
 use tokio::time::{Instant, Sleep};
@@ -67,7 +71,7 @@ pub(super) async fn watch(ctx: &Context, socket: Option<Box<WebSocketUpgrade>>) 
 }
 
 fn over_websocket(socket: WebSocketUpgrade, watcher: Box<Watcher>) -> Response {
-    // A client that does not read would otherwise hold its watch for ever.
+    // A client that does not read would otherwise hold its connection for ever.
     let (end_at, stop) = (watcher.end_at + stalled::READ_GRACE, watcher.stop.clone());
     let limit = async move {
         let _ = tokio::time::timeout_at(end_at, grace_period_over(stop)).await;
@@ -75,7 +79,8 @@ fn over_websocket(socket: WebSocketUpgrade, watcher: Box<Watcher>) -> Response {
     let messages = stream::unfold(watcher, |mut watcher| async move {
         watcher.next_message().await.map(|message| (message, watcher))
     });
-    websocket::send_all(socket, messages, limit)
+    let until_given_up = stalled::guarded(messages, None).scan((), |(), message| ready(message.ok()));
+    websocket::send_all(socket, until_given_up, limit)
 }
 
 /// The initial objects, which a watcher gets before any change.
@@ -187,10 +192,12 @@ impl Watcher {
     async fn next_chunk(&mut self) -> Option<Bytes> {
         self.wait_for_events().await?;
         let mut chunk = BytesMut::new();
-        while chunk.len() < CHUNK_BYTES && !self.ready.is_empty() {
-            self.encode_next(&mut chunk);
+        // The bytes that were read count too, because a table's rows are much shorter than its objects.
+        let mut read = 0;
+        while chunk.len().max(read) < CHUNK_BYTES && !self.ready.is_empty() {
+            read += self.encode_next(&mut chunk);
         }
-        if !self.ready.is_empty() {
+        if chunk.len().max(read) >= CHUNK_BYTES {
             // Other requests take their turn between the chunks of a long list.
             tokio::task::yield_now().await;
         }
@@ -200,11 +207,11 @@ impl Watcher {
     /// Returns the next event as a WebSocket message: JSON as text, and protobuf as bytes without their length.
     async fn next_message(&mut self) -> Option<Message> {
         self.wait_for_events().await?;
-        if self.ready.len().is_multiple_of(BATCH_SIZE) {
+        let is_due = self.ready.len().is_multiple_of(BATCH_SIZE);
+        let mut event = BytesMut::new();
+        if self.encode_next(&mut event) >= CHUNK_BYTES || is_due {
             tokio::task::yield_now().await;
         }
-        let mut event = BytesMut::new();
-        self.encode_next(&mut event);
         if self.view.ctx.accept.format == Format::Protobuf {
             return Some(Message::Binary(event.split_off(LENGTH_BYTES).freeze()));
         }
@@ -308,17 +315,22 @@ impl Watcher {
         self.alarm.as_mut().reset(next_deadline(self.bookmarks, self.end_at));
     }
 
-    /// Encodes the first pending event.
-    fn encode_next(&mut self, out: &mut BytesMut) {
+    /// Encodes the first pending event. Returns the size of its object.
+    fn encode_next(&mut self, out: &mut BytesMut) -> usize {
+        let mut read = 0;
         match self.ready.pop_front() {
             Some(PendingEvent::Encoded(line)) => out.extend_from_slice(&line),
-            Some(PendingEvent::Object(kind, entry)) => self.view.write(kind, &entry, out),
+            Some(PendingEvent::Object(kind, entry)) => {
+                read = entry.len();
+                self.view.write(kind, &entry, out);
+            }
             None => {}
         }
         if self.ready.is_empty() {
             // The initial events may have made the queue large.
             self.ready.shrink_to(BATCH_SIZE);
         }
+        read
     }
 }
 

@@ -3,6 +3,7 @@
 //! An object is converted once for all readers of a version, as in Kubernetes' per-version caches. The results
 //! are freed with its cache entry.
 
+use bytes::Bytes;
 use futures::{
     FutureExt,
     future::{BoxFuture, Shared, WeakShared},
@@ -29,6 +30,8 @@ pub(super) struct ConvertedVersions<T> {
     /// The apiVersion of the unconverted object.
     own: String,
     others: Mutex<Vec<(String, Slot<T>)>>,
+    /// In a converted object, the bytes of its source. A list's budget counts those for as long as they exist.
+    pub(super) source: Bytes,
 }
 
 #[derive(Debug)]
@@ -40,7 +43,7 @@ enum Slot<T> {
 
 impl<T: Clone> ConvertedVersions<T> {
     pub(super) fn new(own: &str) -> Self {
-        Self { own: own.to_owned(), others: Mutex::default() }
+        Self { own: own.to_owned(), others: Mutex::default(), source: Bytes::new() }
     }
 
     /// Returns the object in `version`. `own` is the unconverted object.

@@ -30,7 +30,7 @@ pub(super) enum SharedParts {
 #[derive(Clone, Debug)]
 pub(super) struct Document {
     /// The JSON without the shared parts.
-    bytes: Bytes,
+    pub(super) bytes: Bytes,
     /// The shared parts, each with its offset in `bytes`. No offset is before `place`.
     shared: Box<[(usize, Arc<[u8]>)]>,
     /// Offset after the opening brace of `metadata`.

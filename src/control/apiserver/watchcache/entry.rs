@@ -219,6 +219,9 @@ impl Entry {
         let document = Document::new(object.to_bytes(), &object);
         let mut converted = Self::of(resource, &self.key, self.revision, &object, document);
         converted.parsed = RwLock::new(Parsed::Past);
+        if let Some(versions) = &mut converted.versions {
+            versions.source = self.stored.as_deref().unwrap_or(&self.document.bytes).clone();
+        }
         let version = resource.group_version();
         if let Some(versions) = &self.versions {
             versions.insert(&version, Arc::new(converted));

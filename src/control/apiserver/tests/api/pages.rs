@@ -33,6 +33,8 @@ async fn a_page_of_changed_objects_is_limited_in_bytes() {
         assert_eq!(api.call("POST", PATH, "application/json", &object.to_string()).await.0, 201);
     }
     let first = get(&api, "limit=1").await;
+    let (_, alone) = api.call("GET", &format!("{PATH}/a"), "", "").await;
+    assert!(serde_json::from_str::<Value>(&alone).unwrap()["data"] == first["items"][0]["data"]);
     let unchanged = later_pages(&api, &first).await;
     assert_eq!(Vec::from_iter(unchanged.iter().map(Vec::len)), [7]);
 
