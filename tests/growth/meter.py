@@ -12,6 +12,8 @@ from cluster import Failure
 IDLE_SHARE = 0.08
 WINDOW_SECONDS = 0.25
 SETTLE_SECONDS = 180
+# Kubernetes is never idle once it has many definitions or objects.
+UPSTREAM_SETTLE_SECONDS = 5
 
 
 @dataclass(frozen=True)
@@ -37,15 +39,21 @@ def memory(pid: int, field: str) -> int:
     return sum(int(line.split()[1]) << 10 for line in lines if line.startswith(f"{field}:"))
 
 
-def settle(pids: Mapping[str, int]) -> dict[str, float]:
-    """Waits until the processes are idle. Returns their CPU times at the moment when they became so."""
-    deadline = time.monotonic() + SETTLE_SECONDS
+def settle(pids: Mapping[str, int], *, is_upstream: bool) -> dict[str, float]:
+    """Waits until the processes are idle. Returns their CPU times at the moment when they became so.
+
+    If Kubernetes stays busy, the times from before the wait are returned, which favours it.
+    """
+    first = {name: cpu_seconds(pid) for name, pid in pids.items()}
+    deadline = time.monotonic() + (UPSTREAM_SETTLE_SECONDS if is_upstream else SETTLE_SECONDS)
     while time.monotonic() < deadline:
         before = {name: cpu_seconds(pid) for name, pid in pids.items()}
         time.sleep(WINDOW_SECONDS)
         used = sum(map(cpu_seconds, pids.values())) - sum(before.values())
         if used < IDLE_SHARE * WINDOW_SECONDS and not any(map(_is_runnable, pids.values())):
             return before
+    if is_upstream:
+        return first
     raise Failure(f"the components are still busy after {SETTLE_SECONDS} s")
 
 
@@ -60,8 +68,9 @@ def _is_runnable(pid: int) -> bool:
 class Meter:
     """Measures from one idle moment to the next, so that work in the background counts too."""
 
-    def __init__(self, pids: Mapping[str, int]) -> None:
-        settle(pids)
+    def __init__(self, pids: Mapping[str, int], *, is_upstream: bool) -> None:
+        self._is_upstream = is_upstream
+        settle(pids, is_upstream=is_upstream)
         for pid in pids.values():
             Path(f"/proc/{pid}/clear_refs").write_text("5")  # Resets the peak.
         self._bytes = {name: memory(pid, "VmRSS") for name, pid in pids.items()}
@@ -69,7 +78,7 @@ class Meter:
 
     def read(self, pids: Mapping[str, int]) -> dict[str, Usage]:
         """A component that was restarted has another pid, and counts from its start."""
-        seconds = settle(pids)
+        seconds = settle(pids, is_upstream=self._is_upstream)
         return {
             name: Usage(seconds[name] - self._seconds.get(pid, 0), memory(pid, "VmHWM"), self._bytes.get(name, 0))
             for name, pid in pids.items()

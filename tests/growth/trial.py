@@ -103,7 +103,7 @@ class Trial:
 
     @contextmanager
     def measured(self) -> Iterator[None]:
-        meter = Meter(self.sandbox.pids | self.own_pids)
+        meter = Meter(self.sandbox.pids | self.own_pids, is_upstream=self.sandbox.is_upstream)
         yield
         self.usage |= meter.read(self.sandbox.pids | self.own_pids)
 
