@@ -20,7 +20,6 @@ pub(crate) mod websocket;
 use crate::{server::Server, webhook::Endpoint};
 use axum::{extract::Request, response::Response};
 use http::HeaderMap;
-use platform::net::Socket;
 use rustls::ClientConfig;
 use std::sync::Arc;
 
@@ -53,14 +52,13 @@ pub(crate) async fn forward_to_service(
     Ok(forward::forward(&target, path, request, server.stopping()).await?)
 }
 
-/// Connects to the host of a webhook's URL, or to the server behind its Service.
-pub(crate) async fn to_webhook(server: &Server, endpoint: &Endpoint) -> Result<Socket, String> {
+/// The host of a webhook's URL, or a server behind its Service.
+pub(crate) fn webhook_target(server: &Server, endpoint: &Endpoint) -> Result<dial::Target, String> {
     let Some((namespace, name)) = &endpoint.service else {
         let (host, port) = (endpoint.host.clone(), endpoint.port);
-        let target = dial::Target { host, port, loopback: true, ..Default::default() };
-        return target.dial().await;
+        return Ok(dial::Target { host, port, loopback: true, ..Default::default() });
     };
     let port = endpoint.port.to_string();
     let target = service::backend(server, namespace, &address::Name { https: false, name, port: &port });
-    target.map_err(|error| api::Status::from(error).message().to_owned())?.dial().await
+    target.map_err(|error| api::Status::from(error).message().to_owned())
 }

@@ -4,13 +4,15 @@
 //! Invariants: a call ends within its timeout, the response has a size limit, and the request contains no
 //! credentials.
 
+mod connections;
 pub(crate) mod remote;
 
+use crate::tunnel::dial::Target;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
-use http::{HeaderValue, Request, Response, StatusCode, Uri, header};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper_util::rt::TokioIo;
+use connections::Connections;
+use http::{Request, Response, StatusCode, Uri, header};
+use http_body_util::Full;
 use rustls::{
     CertificateError, ClientConfig, Error,
     pki_types::{CertificateDer, ServerName, pem::PemObject},
@@ -18,7 +20,7 @@ use rustls::{
 use serde_json::Value;
 use std::{sync::Arc, time::Duration};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_rustls::TlsConnector;
+use tokio_rustls::{TlsConnector, client::TlsStream};
 
 /// Size limit of a response, bytes; larger for requests that are large themselves.
 const MAX_RESPONSE_BYTES: usize = 3 << 20;
@@ -35,6 +37,7 @@ pub(crate) struct Endpoint {
     pub(crate) port: u16,
     path: String,
     tls: Arc<ClientConfig>,
+    connections: Connections,
 }
 
 impl Endpoint {
@@ -57,6 +60,7 @@ impl Endpoint {
                 port: u16::try_from(port).map_err(|_| format!("invalid port {port}"))?,
                 path: clean_path(&path),
                 tls,
+                connections: Connections::default(),
             });
         }
         let url = text(config, "url").unwrap_or_default();
@@ -69,6 +73,7 @@ impl Endpoint {
             port: uri.port_u16().unwrap_or(443),
             path: clean_path(uri.path()),
             tls,
+            connections: Connections::default(),
         })
     }
 
@@ -77,18 +82,18 @@ impl Endpoint {
         format!("https://{host}:{}{}?timeout={}s", self.port, self.path, timeout.as_secs())
     }
 
-    /// Sends a body over the connection from `connecting`; returns the body of the response.
+    /// Sends a body to `target`; returns the body of the response.
     ///
     /// # Errors
     /// A message in the words of Go's HTTP client.
     pub(crate) async fn post(
         &self,
-        connecting: impl Future<Output = Result<impl AsyncRead + AsyncWrite + Send + Unpin + 'static, String>>,
+        target: Result<Target, String>,
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, String> {
         let url = self.url(timeout);
-        let answer = tokio::time::timeout(timeout, self.exchange(connecting, &url, body)).await;
+        let answer = tokio::time::timeout(timeout, self.exchange(target, &url, body)).await;
         let answer = answer.unwrap_or_else(|_| Err(Failure::Transport("context deadline exceeded".into())));
         answer.map_err(|failure| match failure {
             Failure::Transport(why) => format!("Post {url:?}: {why}"),
@@ -98,7 +103,7 @@ impl Endpoint {
 
     async fn exchange(
         &self,
-        connecting: impl Future<Output = Result<impl AsyncRead + AsyncWrite + Send + Unpin + 'static, String>>,
+        target: Result<Target, String>,
         url: &str,
         body: Bytes,
     ) -> Result<Bytes, Failure> {
@@ -110,14 +115,16 @@ impl Endpoint {
             .header(header::USER_AGENT, "kube-apiserver-admission")
             .body(Full::new(body));
         let request = request.map_err(|error| Failure::Transport(error.to_string()))?;
-        let response = send(connecting, &self.tls, &self.host, request, limit).await?;
+        let target = target?;
+        let connecting = with_tls(target.dial(), &self.tls, &self.host);
+        let response = self.connections.send(target.authority(), connecting, request, limit).await?;
         let status = response.status();
         let body = response.into_body();
         if status.is_success() { Ok(body) } else { Err(Failure::Refused(status_message(status, &body))) }
     }
 }
 
-/// Sends a request over a connection with TLS to `host`; returns the whole response.
+/// Sends a request over a new connection with TLS to `host`; returns the whole response.
 ///
 /// # Errors
 /// A message in the words of Go's HTTP client, without the URL.
@@ -125,31 +132,20 @@ pub(crate) async fn send(
     connecting: impl Future<Output = Result<impl AsyncRead + AsyncWrite + Send + Unpin + 'static, String>>,
     tls: &Arc<ClientConfig>,
     host: &str,
-    mut request: Request<Full<Bytes>>,
+    request: Request<Full<Bytes>>,
     limit: usize,
 ) -> Result<Response<Bytes>, String> {
+    Connections::default().send(String::new(), with_tls(connecting, tls, host), request, limit).await
+}
+
+async fn with_tls<S: AsyncRead + AsyncWrite + Unpin>(
+    connecting: impl Future<Output = Result<S, String>>,
+    tls: &Arc<ClientConfig>,
+    host: &str,
+) -> Result<TlsStream<S>, String> {
     let stream = connecting.await?;
     let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
-    let stream = TlsConnector::from(tls.clone()).connect(name, stream).await.map_err(handshake_error)?;
-    let closed = |error: hyper::Error| error.to_string();
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(closed)?;
-    let authority = request.uri().authority().map_or("", |authority| authority.as_str());
-    let authority = HeaderValue::from_str(authority).map_err(|error| error.to_string())?;
-    request.headers_mut().insert(header::HOST, authority);
-    let path = request.uri().path_and_query().cloned();
-    *request.uri_mut() = path.map_or_else(Uri::default, Uri::from);
-    let exchange = async {
-        let (head, body) = sender.send_request(request).await.map_err(closed)?.into_parts();
-        let body = Limited::new(body, limit).collect().await;
-        Ok(Response::from_parts(head, body.map_err(|error| error.to_string())?.to_bytes()))
-    };
-    tokio::pin!(exchange);
-    tokio::select! {
-        answer = &mut exchange => answer,
-        // The connection may close before the response is read.
-        _ = connection => exchange.await,
-    }
+    TlsConnector::from(tls.clone()).connect(name, stream).await.map_err(handshake_error)
 }
 
 /// A path as Go's HTTP client for webhooks sends it: without empty segments. controller-runtime's envtest writes URLs
