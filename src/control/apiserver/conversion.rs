@@ -166,8 +166,7 @@ async fn call(
     let endpoint = hook.endpoint.as_ref().map_err(|why| failed(why.clone()))?;
     let uid = uuid::Uuid::new_v4().to_string();
     let body = review::body(hook.review, &uid, wanted, texts);
-    let answer =
-        endpoint.post(tunnel::webhook_target(server, endpoint), body, TIMEOUT).await.map_err(failed)?;
+    let answer = endpoint.post(tunnel::to_webhook(server, endpoint), body, TIMEOUT).await.map_err(failed)?;
     review::read(hook.review, &uid, wanted, sent, &answer)
 }
 

@@ -17,7 +17,10 @@ pub(crate) mod service;
 mod spdy;
 pub(crate) mod websocket;
 
-use crate::{server::Server, webhook::Endpoint};
+use crate::{
+    server::Server,
+    webhook::{Endpoint, Route},
+};
 use axum::{extract::Request, response::Response};
 use http::HeaderMap;
 use rustls::ClientConfig;
@@ -52,8 +55,13 @@ pub(crate) async fn forward_to_service(
     Ok(forward::forward(&target, path, request, server.stopping()).await?)
 }
 
-/// The host of a webhook's URL, or a server behind its Service.
-pub(crate) fn webhook_target(server: &Server, endpoint: &Endpoint) -> Result<dial::Target, String> {
+/// The route to the host of a webhook's URL, or to a server behind its Service.
+pub(crate) fn to_webhook(server: &Server, endpoint: &Endpoint) -> Result<Route, String> {
+    let target = webhook_target(server, endpoint)?;
+    Ok(Route { address: target.authority(), connecting: Box::pin(async move { target.dial().await }) })
+}
+
+fn webhook_target(server: &Server, endpoint: &Endpoint) -> Result<dial::Target, String> {
     let Some((namespace, name)) = &endpoint.service else {
         let (host, port) = (endpoint.host.clone(), endpoint.port);
         return Ok(dial::Target { host, port, loopback: true, ..Default::default() });

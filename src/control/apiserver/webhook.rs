@@ -7,12 +7,13 @@
 mod connections;
 pub(crate) mod remote;
 
-use crate::tunnel::dial::Target;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use connections::Connections;
+use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode, Uri, header};
 use http_body_util::Full;
+use platform::net::Socket;
 use rustls::{
     CertificateError, ClientConfig, Error,
     pki_types::{CertificateDer, ServerName, pem::PemObject},
@@ -38,6 +39,14 @@ pub(crate) struct Endpoint {
     path: String,
     tls: Arc<ClientConfig>,
     connections: Connections,
+}
+
+/// The server that one call goes to.
+pub(crate) struct Route {
+    /// `HOST:PORT`.
+    pub(crate) address: String,
+    /// Runs only if no connection to that address is idle.
+    pub(crate) connecting: BoxFuture<'static, Result<Socket, String>>,
 }
 
 impl Endpoint {
@@ -82,18 +91,18 @@ impl Endpoint {
         format!("https://{host}:{}{}?timeout={}s", self.port, self.path, timeout.as_secs())
     }
 
-    /// Sends a body to `target`; returns the body of the response.
+    /// Sends a body along a route; returns the body of the response.
     ///
     /// # Errors
     /// A message in the words of Go's HTTP client.
     pub(crate) async fn post(
         &self,
-        target: Result<Target, String>,
+        route: Result<Route, String>,
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, String> {
         let url = self.url(timeout);
-        let answer = tokio::time::timeout(timeout, self.exchange(target, &url, body)).await;
+        let answer = tokio::time::timeout(timeout, self.exchange(route, &url, body)).await;
         let answer = answer.unwrap_or_else(|_| Err(Failure::Transport("context deadline exceeded".into())));
         answer.map_err(|failure| match failure {
             Failure::Transport(why) => format!("Post {url:?}: {why}"),
@@ -101,12 +110,7 @@ impl Endpoint {
         })
     }
 
-    async fn exchange(
-        &self,
-        target: Result<Target, String>,
-        url: &str,
-        body: Bytes,
-    ) -> Result<Bytes, Failure> {
+    async fn exchange(&self, route: Result<Route, String>, url: &str, body: Bytes) -> Result<Bytes, Failure> {
         let limit = MAX_RESPONSE_BYTES.max(2 * body.len());
         let uri: Uri = url.parse().map_err(|_| Failure::Transport("invalid URL".into()))?;
         let request = Request::post(&uri)
@@ -115,9 +119,9 @@ impl Endpoint {
             .header(header::USER_AGENT, "kube-apiserver-admission")
             .body(Full::new(body));
         let request = request.map_err(|error| Failure::Transport(error.to_string()))?;
-        let target = target?;
-        let connecting = with_tls(target.dial(), &self.tls, &self.host);
-        let response = self.connections.send(target.authority(), connecting, request, limit).await?;
+        let Route { address, connecting } = route?;
+        let connecting = with_tls(connecting, &self.tls, &self.host);
+        let response = self.connections.send(address, connecting, request, limit).await?;
         let status = response.status();
         let body = response.into_body();
         if status.is_success() { Ok(body) } else { Err(Failure::Refused(status_message(status, &body))) }

@@ -152,8 +152,8 @@ async fn call(server: &Server, hook: &Hook, request: Value, mutates: bool) -> Re
     let body = question.body(request).to_string().into();
     let failed = |why: &String| format!("failed to call webhook: {why}");
     let endpoint = hook.endpoint.as_ref().map_err(failed)?;
-    let target = tunnel::webhook_target(server, endpoint);
-    question.read(&endpoint.post(target, body, hook.timeout).await.map_err(|why| failed(&why))?)
+    let route = tunnel::to_webhook(server, endpoint);
+    question.read(&endpoint.post(route, body, hook.timeout).await.map_err(|why| failed(&why))?)
 }
 
 /// Calls all matching validating webhooks in parallel.
